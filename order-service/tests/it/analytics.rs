@@ -95,7 +95,7 @@ async fn store_that_missed_the_last_message_gets_a_copy_from_one_of_two_feeds() 
     running.wait_until_complete().await;
     running.kill().await;
 
-    // This is what a lost message leaves: its number is used, and the store has outdated rows.
+    // Simulate a lost message: its sequence number is used up, and the store has outdated rows.
     let loss = "UPDATE feed_progress SET last_sequence = last_sequence + 1; UPDATE seen_orders SET id = id || '-gone'";
     store.database.connect().await.execute_unprepared(loss).await.unwrap();
     let first = AnalyticsProcess::start(&source.url, &store).await;
@@ -212,7 +212,7 @@ impl AnalyticsProcess {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let mut context = context(&store.database, &store.cluster.name_servers()).await;
-        // Under another name it would wait a minute for the queue locks of a killed process.
+        // With a fixed instance name, a restart takes over the killed process's queue locks without a minute's wait.
         context.instance = "analytics".to_owned();
         let (analytics, interruption) = Box::pin(shop_analytics::open(context, source_url.to_owned())).await.unwrap();
         let feed = tokio::spawn(analytics.run(listener.into(), CancellationToken::new()));

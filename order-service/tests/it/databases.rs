@@ -79,7 +79,7 @@ impl ShopDatabase {
         self.run(self.choose(&postgres, &mysql)).await;
     }
 
-    /// A session keeps its login, and on MySQL its rights on the database.
+    /// Kills the shop's sessions, which would otherwise stay logged in, and on MySQL keep their old privileges.
     async fn end_sessions(&self) {
         let list = self.choose(
             "SELECT 'SELECT pg_terminate_backend(' || pid || ')' FROM pg_stat_activity WHERE usename = 'shop'",
@@ -232,7 +232,7 @@ async fn event_uses_no_retry_while_the_database_is_read_only() {
     database.migrate().await;
     database.set_read_only("ON").await;
     let db = database::connect(&database.url()).await.unwrap();
-    // A retry would come after an hour.
+    // Retries take an hour, so the message arrives in time only if the outage uses no retry.
     let configuration = format!("messageDelayLevel={}\n", ["1h"; 18].join(" "));
     let cluster = Cluster::start(ClusterOptions { configuration, ..ClusterOptions::default() }).await.unwrap();
     let producer = Producer::builder(cluster.name_servers()).group("test").build().await.unwrap();

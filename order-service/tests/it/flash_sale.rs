@@ -13,7 +13,7 @@ use shop_platform::sales::{GateStockSnapshot, SaleStats};
 use crate::shop::{DAY, TestShop};
 use crate::support::{DatabaseEngine, collect};
 
-/// A shop with one sale, a producer in place of the gate, and all ends of reservations.
+/// A shop with one flash sale. A plain producer plays the gate, and `ends` collects the `ReservationEnd` messages.
 struct SaleFixture {
     shop: TestShop,
     epoch: i64,

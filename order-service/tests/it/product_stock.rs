@@ -58,7 +58,7 @@ async fn racing_orders_hold_all_of_their_items_or_none() {
         set_total(&shop, "sticker", 7).await;
         let mut buyers = JoinSet::new();
         for number in 0..30 {
-            // Locks in the order of the items would deadlock.
+            // Alternate the order of the items. A shop that locked the products in request order would deadlock.
             let mut items = [json!({ "product": "book" }), json!({ "product": "sticker" })];
             items.rotate_left(number % 2);
             let request = shop.request(Method::POST, &format!("u{number}"), "orders").header("idempotency-key", "key");

@@ -118,8 +118,8 @@ func discard(conn *sql.Conn) { _ = conn.Raw(func(any) error { return driver.ErrB
 // idlePingTimeout limits a driver's ping of an idle connection. The pool itself discards one that does not respond.
 const idlePingTimeout = 50 * time.Millisecond
 
-// DiscardIdle takes the connections one by one, because database/sql does not reveal MaxIdleConns for restoring it.
-// It stops after a second, because the caller's message has yet to be returned.
+// DiscardIdle takes and closes the idle connections one by one. SetMaxIdleConns(0) would be simpler, but database/sql
+// has no getter for restoring the old limit. It stops after a second, because a failed delivery is waiting for it.
 func (d sqlDB[T]) DiscardIdle() {
 	start := time.Now()
 	for left := d.db.Stats().Idle; left > 0 && time.Since(start) < time.Second; left = min(left-1, d.db.Stats().Idle) {

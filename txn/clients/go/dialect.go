@@ -32,7 +32,7 @@ type statements struct {
 	selectOrder string
 }
 
-// postgresDurable also turns synchronous_commit on for the transaction.
+// postgresDurable is true if the commit will be durable. It also turns synchronous_commit on for the transaction.
 const postgresDurable = `current_setting('fsync') = 'on' AND set_config('synchronous_commit',
 	CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) <> 'off'`
 
@@ -134,7 +134,7 @@ func isReadOnly(err error) bool {
 	return slices.Contains([]string{"25006", "1290", "1792", "1836"}, errorCode(err))
 }
 
-// explainMissingTable returns any other error as it is.
+// explainMissingTable wraps a missing-table error in [ErrNoChecker], with advice. Other errors pass through.
 func explainMissingTable(err error) error {
 	if code := errorCode(err); code == "42P01" || code == "1146" {
 		return fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)

@@ -96,7 +96,7 @@ func (m Message) clone() Message {
 	return m
 }
 
-// newDelivery copies the content, so that a callback cannot change the fingerprint of the next try.
+// newDelivery copies the content, so that a handler that modifies it cannot change the inbox fingerprint of a retry.
 func newDelivery(message *wire.Message) Delivery {
 	system := message.GetSystemProperties()
 	return Delivery{

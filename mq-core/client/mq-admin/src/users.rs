@@ -159,11 +159,6 @@ impl UserAdmin {
         self.write(acl_command(request::AUTH_CREATE_ACL, &acl.subject).with_body(to_json(acl))).await
     }
 
-    /// Has the effect of [`create_acl`](Self::create_acl), with Apache's other request code.
-    pub async fn update_acl(&self, acl: &AclInfo) -> BrokerResults<()> {
-        self.write(acl_command(request::AUTH_UPDATE_ACL, &acl.subject).with_body(to_json(acl))).await
-    }
-
     /// Deletes the entry for `resource`, or without one the whole access list. `subject` is `User:NAME`.
     pub async fn delete_acl(
         &self,

@@ -28,12 +28,6 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connects in plain text, with a [`timeout`](Self::timeout).
-    #[must_use]
-    pub fn with_timeout(timeout: Duration) -> Self {
-        Self::default().timeout(timeout)
-    }
-
     /// Connects with TLS only.
     #[cfg(feature = "tls")]
     #[must_use]

@@ -36,7 +36,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub(crate) const ADMIN: &str = "the operator's token";
 pub(crate) const SESSION_KEY: &str = "the key of all sessions";
-/// Times to pay. With the later one, [`TestSaleShop::close_unpaid`] says when orders are closed.
+/// Payment deadlines. `CLOSE_LATE` outlasts any test, which then closes orders with [`TestSaleShop::close_unpaid`].
 pub(crate) const CLOSE_SOON: Duration = Duration::from_secs(6);
 pub(crate) const CLOSE_LATE: Duration = Duration::from_secs(7_200);
 

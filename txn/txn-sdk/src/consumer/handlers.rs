@@ -1,5 +1,5 @@
-//! The handlers of a consumer as a list of types: no boxing, so that a spawned consumer is `Send` by inference (a boxed
-//! async closure could not promise it).
+//! The handlers of a consumer, stored as a type-level list. This lets the compiler infer that a spawned consumer is
+//! `Send`. A `Vec` of boxed async closures could not promise that.
 
 use std::{fmt::Display, marker::PhantomData};
 
@@ -16,7 +16,7 @@ use crate::producer::Transaction;
 pub struct Msg<T> {
     /// The deserialized body.
     pub body: T,
-    /// Everything else about it: keys, tags, properties, deliveries before this one.
+    /// The received message, with its keys, tag, properties and retry count.
     pub message: ReceivedMessage,
 }
 
@@ -75,7 +75,7 @@ mod sealed {
 #[derive(Debug)]
 pub struct NoHandler;
 
-/// A handler `F` with the argument `A` and the error `E`, and the earlier handlers `R`.
+/// One node of the handler list. The handler `F` takes `A` and fails with `E`. `R` lists the handlers added before it.
 pub struct HandlerList<F, A, E, R> {
     pub(super) position: usize,
     pub(super) handler: F,

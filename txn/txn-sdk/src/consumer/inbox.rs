@@ -139,8 +139,8 @@ impl<D: Database> Inbox<D> {
     /// Sets the function that returns the index of a message's shard. The handler's transaction begins in that database. A
     /// message [without a shard](InboxError::NoShard) fails, and uses a retry.
     ///
-    /// The result may depend only on the message's content, because only that shard recognises a copy. Messages with one
-    /// [business key](DedupeKey::Business) need the same shard.
+    /// The function must return the same shard for every delivery of a message, because only the shard with the inbox
+    /// row recognises a duplicate. The same holds for messages that share a [business key](DedupeKey::Business).
     #[must_use]
     pub fn shard_by(mut self, choose: impl Fn(&ReceivedMessage) -> Option<usize> + Send + Sync + 'static) -> Self {
         self.router = ShardRouter(Some(Arc::new(choose)));
@@ -219,7 +219,7 @@ impl<D: Database> Inbox<D> {
         Ok(())
     }
 
-    /// Says whether all migrations have run in the database of [`Inbox::new`]. It runs none.
+    /// Says whether all migrations have run in the first shard's database. It runs none.
     pub(crate) async fn is_migrated(&self) -> Result<bool, DatabaseError> {
         self.shards[0].set_up().await?;
         let pool = MaintenancePool::new(self.database()?, 1, schema::LOCK_TIMEOUT);
@@ -239,7 +239,7 @@ impl<D: Database> Inbox<D> {
         Ok(())
     }
 
-    /// Returns the database of [`Inbox::new`].
+    /// Returns the first shard's database. An inbox made by [`Inbox::new`] has no other.
     pub(crate) fn database(&self) -> Result<&SdkPool<D>, DatabaseError> {
         self.shards[0].database()
     }

@@ -39,9 +39,9 @@ use suspects::SuspectMessages;
 
 const DEFAULT_CONCURRENCY: usize = 20;
 const DEFAULT_MAX_BATCH: usize = 32;
-/// A transaction can publish this many times, so a handler may publish once for each message.
+/// The cap of `max_batch`. It equals a transaction's limit on publishes, so a handler can publish once per message.
 const LARGEST_BATCH: usize = 1000;
-/// Messages that wait for longer look like a stalled group to operators.
+/// The cap of `linger`. With a longer wait, the group would look stalled to operators.
 const LONGEST_LINGER: Duration = Duration::from_secs(60);
 
 /// A consumer whose guarantee is not chosen yet. Made by [`Consumer::builder`].
@@ -175,8 +175,8 @@ pub enum DeliveryResult {
 }
 
 impl Consumer<(), NoHandler> {
-    /// Starts a consumer. `name_servers` has the form of `NAMESRV_ADDR` and belongs to a cluster of Checkback or Apache
-    /// RocketMQ.
+    /// Returns a builder. `name_servers` lists the name servers of Checkback or Apache RocketMQ in the form of
+    /// `NAMESRV_ADDR`, for example `10.0.0.1:9876;10.0.0.2:9876`.
     pub fn builder(name_servers: impl Into<String>) -> ConsumerBuilder {
         ConsumerBuilder { name_servers: name_servers.into(), security: None, group: String::new() }
     }
@@ -205,8 +205,8 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         Consumer { name_servers, security, group, mode, handlers, subscriptions, options, counters, suspects, shards }
     }
 
-    /// Sets how many calls of handlers run at the same time. Each has one message or one batch. The default is 20.
-    /// An operator's repeat runs in addition to them.
+    /// Sets how many handler calls run at the same time. Each call gets one message or one batch. The default is 20. A
+    /// message from `mq admin message repeat` does not count towards this limit.
     pub fn concurrency(mut self, calls: usize) -> Self {
         self.options.concurrency = calls.max(1);
         self

@@ -25,6 +25,7 @@ use crate::decision::MarkerRow;
 use crate::id::{DatabaseId, TransactionId};
 use crate::migrations::Migration;
 
+/// One database's SQL and error codes. Below, `(a, b) -> c` means parameters `a` and `b`, and result column `c`.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Dialect {
@@ -37,11 +38,11 @@ pub struct Dialect {
     pub(crate) lock_timeout: Option<fn(Duration) -> String>,
     /// Returns a row if the server is read-only, for servers that let an administrator write nevertheless.
     pub(crate) read_only_check: Option<&'static str>,
-    /// `(tx_id, group, topic, state, mode, created_ms)`, as a tombstone goes in
+    /// `(tx_id, group, topic, state, mode, created_ms)`: inserts a tombstone.
     pub(crate) insert_marker: &'static str,
     /// Writes the statements for the SDK's rows in the user's transaction.
     pub(crate) sql_writer: SqlWriter,
-    /// `None`: the database has no server.
+    /// The statements that label, inspect and kill a connection's session on the server. `None` for SQLite.
     pub(crate) session: Option<SessionSql>,
     /// The last statement before the commit of the user's work. It fails if the guard is gone.
     pub(crate) verify_guard: &'static str,
@@ -49,7 +50,8 @@ pub struct Dialect {
     pub(crate) select_marker: &'static str,
     /// `(tx_id, … IDS_PER_QUERY times) -> tx_id, state` of the rows that exist
     pub(crate) select_marker_states: &'static str,
-    /// `-> tx_id, the database's id, state` of the rows that exist: a whole transaction for one round trip.
+    /// `-> tx_id, the database's id, state` of the rows that exist. The script runs as one implicit
+    /// transaction, so it takes one round trip.
     pub(crate) marker_states_script: Option<MarkerStatesScript>,
     /// `(group, state, mode, last tx_id to skip, first tx_id not to look at, rows) -> tx_id, topic, message_keys`, oldest first
     pub(crate) list_markers: &'static str,
@@ -63,7 +65,8 @@ pub struct Dialect {
     /// `(group, topic, order_key, updated_hour)` for a number of keys `-> topic, order_key, last_tx_id, home`: locks their rows.
     /// A new row has empty values.
     pub(crate) lock_order: fn(usize) -> String,
-    /// `(group, topic, order_key)` for a number of keys, with a locking clause. It returns the rows where `lock_order` cannot.
+    /// `(group, topic, order_key)` for a number of keys, with a locking clause: reads their rows. Only MySQL needs it,
+    /// because its `lock_order` cannot return rows.
     pub(crate) select_order: Option<fn(usize, &str) -> String>,
     /// `(first updated_hour, group, updated_hour to keep, rows) -> topic, order_key, updated_hour`
     pub(crate) expired_order: &'static str,
@@ -84,7 +87,7 @@ pub struct Dialect {
     pub(crate) next_inbox_horizons: &'static str,
     /// `(group, topic, horizon_ms)`
     pub(crate) raise_inbox_horizon: &'static str,
-    /// `(group) -> group`: the next one that has inbox rows. Unlike DISTINCT, it reads one entry of an index.
+    /// `(group) -> group`: the next group in sort order that has inbox rows. Unlike DISTINCT, it reads one index entry.
     pub(crate) next_inbox_group: &'static str,
     /// `(group) -> retention_ms`; no row: the default
     pub(crate) select_inbox_retention: &'static str,
@@ -98,7 +101,7 @@ pub struct Dialect {
     /// `-> epoch, written, replicated`: the status of [synchronous replication](super::replication). No row: it is off.
     /// `None`: the database has no such thing.
     pub(crate) replication: Option<&'static str>,
-    /// `(id)`: names the database, unless it has a name.
+    /// `(id)`: stores the database's id, unless it already has one.
     pub(crate) init_database_id: &'static str,
     /// `-> id`
     pub(crate) database_id: &'static str,
@@ -114,8 +117,8 @@ pub struct Dialect {
     pub(crate) expired_markers: &'static str,
     /// `(group, state, smallest tx_id not to look at, n) -> tx_id`, the newest is 0
     pub(crate) nth_newest: &'static str,
-    /// `(first created_ms, created_ms to keep, group, topic, born_ms to keep, rows) -> tag, message_key, created_ms`. With the
-    /// primary key, each batch would read and sort all rows of the topic.
+    /// `(first created_ms, created_ms to keep, group, topic, born_ms to keep, rows) -> tag, message_key, created_ms`.
+    /// It must use the index on `created_ms`: with the primary key, each batch would read and sort the whole topic.
     pub(crate) expired_inbox: &'static str,
     /// `(group, topic, now_ms, rows) -> tx_id, properties, body, flag, attempts`, oldest first
     pub(crate) outbox_batch: &'static str,
@@ -150,7 +153,8 @@ pub struct Dialect {
     /// Says whether the server takes no work at present, or has cancelled a statement that took too long.
     pub(crate) is_outage: fn(&dyn DatabaseError) -> bool,
     pub(crate) is_read_only: fn(&dyn DatabaseError) -> bool,
-    /// Says whether the error comes from the state of a session, so that a new one might succeed.
+    /// Says whether a new connection might avoid the error. For example, a MySQL session keeps the database privileges
+    /// that it had at login.
     pub(crate) is_stale_session: fn(&dyn DatabaseError) -> bool,
     /// Says whether a statement failed because of another transaction, so that its own transaction has to be repeated.
     pub(crate) is_conflict: fn(&dyn DatabaseError) -> bool,
@@ -158,7 +162,7 @@ pub struct Dialect {
     pub(crate) is_lock_timeout: fn(&dyn DatabaseError) -> bool,
 }
 
-/// Takes at least one id, and the lock timeout.
+/// Builds [`Dialect::marker_states_script`] from a non-empty list of ids and the lock timeout.
 type MarkerStatesScript = fn(&[TransactionId], Duration) -> String;
 
 /// The number of placeholders in [`Dialect::select_marker_states`].
@@ -211,18 +215,18 @@ pub(crate) struct MarkerInsert<'m> {
     pub(crate) row: MarkerRow,
     /// The message's KEYS. They tell an operator which message a restore of the broker has lost.
     pub(crate) keys: &'m str,
-    /// The database that the half message names. The insert fails in any other, because `created_ms` is NULL there.
+    /// The database id in the half message. In any other database the insert sets `created_ms` to NULL, and so fails.
     pub(crate) database: Option<DatabaseId>,
 }
 
-/// Names a producer group's row in `checkback_order`.
+/// Together with the producer group, the primary key of a row in `checkback_order`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OrderKey {
     pub(crate) topic: String,
     pub(crate) key: String,
 }
 
-/// The place of a message in the order of its key.
+/// Links a message to the previous message of its order key.
 #[derive(Debug)]
 pub(crate) struct OrderLink {
     pub(crate) key: OrderKey,
@@ -291,34 +295,37 @@ pub(crate) enum SqlErrorClass {
     Unknown,
 }
 
-/// How a dialect writes the SDK's rows in the user's transaction. An insert fails if a row has the key, and waits for a
-/// transaction that is just inserting one. The rows also make sure that the commit will be durable. If a condition is false,
-/// its value is NULL, which violates NOT NULL.
+/// Builds the SQL that writes the SDK's rows in the user's transaction. An insert fails if its key exists, and waits
+/// for a transaction that is inserting the same key.
+///
+/// An insert also checks conditions, such as durability, without another round trip. It writes a NOT NULL column as
+/// `CASE WHEN condition THEN value END`. A false condition yields NULL, and the column in the error identifies it.
 #[derive(Debug)]
 pub(crate) struct SqlWriter {
     /// The session has run [`SqlWriter::prepare`].
     pub(super) is_prepared: bool,
     /// Turns an insert into `checkback_order` into an update of the locked rows. An UPDATE of several rows might scan the table.
     pub(super) on_order_conflict: &'static str,
-    /// Lets a statement use rows of `checkback_order` that have changed since the transaction's snapshot.
+    /// A statement prefix that lets MariaDB use rows of `checkback_order` that changed after the transaction's
+    /// snapshot.
     pub(super) order_prefix: &'static str,
     /// Writes a literal for bytes, given by their hexadecimal digits.
     pub(super) bytes: fn(&str) -> String,
     /// Writes a literal for text, given by its hexadecimal digits.
     pub(super) text: fn(&str) -> String,
-    /// Decides about `state` of a marker, and `flag` of a message.
+    /// A durability condition, checked through the column `state` of a marker or `flag` of an outbox row.
     pub(super) first_if: Option<&'static str>,
-    /// Decides about `mode` of a marker, and `attempts` of a message.
+    /// Another durability condition, checked through the column `mode` of a marker or `attempts` of an outbox row.
     pub(super) second_if: Option<&'static str>,
-    /// How many rows a DELETE may name without locking others.
+    /// How many ids one DELETE may list. With more, the optimizer might scan the table and lock unrelated rows.
     pub(super) ids_per_statement: usize,
     /// The driver skips the remaining statements of a call whose future is dropped.
     pub(super) stops_when_cancelled: bool,
 }
 
 impl SqlWriter {
-    /// Writes the rows of one producer. Only the first marker has conditions. It has a statement of its own, because every SQL mode
-    /// of MySQL rejects NULL in an insert of one row.
+    /// Returns the statements for one producer's rows. The markers commit together, so only the first one checks the
+    /// conditions. It gets its own INSERT, because without strict mode MySQL rejects NULL only in a single-row insert.
     pub(crate) fn statements(&self, writes: &[SdkWrite<'_>]) -> Vec<String> {
         let mut markers = Vec::new();
         let mut last_links = BTreeMap::new();
@@ -348,8 +355,8 @@ impl SqlWriter {
         statements
     }
 
-    /// Prepares the statements for one marker and for one order key. Unlike those of the driver, they can share a round trip with
-    /// BEGIN or COMMIT.
+    /// Returns the PREPARE statements for writing one marker and one order key. Unlike a statement that the driver
+    /// prepares, an EXECUTE can share a round trip with BEGIN or COMMIT.
     #[cfg(feature = "postgres")]
     pub(super) fn prepare(&self) -> String {
         format!(
@@ -408,8 +415,11 @@ impl SqlWriter {
         keys.into_iter().map(delete).collect()
     }
 
-    /// Writes the rows for a caller's transaction. The marker precedes `last_tx_id`, so that no row names
-    /// a message whose marker was rejected.
+    /// Returns the statements for an ordered message in a caller's transaction. They insert the marker before they
+    /// update `last_tx_id`, so that a message whose marker was rejected never becomes a predecessor.
+    ///
+    /// On SQLite, a cancelled call can stop between those two steps. So the id is first stored in `pending_tx_id`, and
+    /// the next [`Dialect::lock_order`] moves it to `last_tx_id` if the marker exists.
     fn ordered_marker(&self, marker: &MarkerInsert<'_>, links: &[OrderLink]) -> Vec<String> {
         let id = self.literal(marker.id.as_bytes());
         let hour = unix_hour(marker.id.born());
@@ -427,7 +437,8 @@ impl SqlWriter {
         if self.stops_when_cancelled {
             statements.extend(links.iter().map(|link| update("pending_tx_id", link)));
         }
-        // The locks do not exclude other futures that share the caller's transaction.
+        // Check that each key still has the same predecessor. The row locks do not stop another future from publishing
+        // in this same transaction.
         let exists = |link: &OrderLink| format!("EXISTS (SELECT 1 FROM checkback_order WHERE {})", unchanged_row(link));
         let conditions: Vec<_> = links.iter().map(exists).collect();
         statements.push(self.marker(marker, Some(&conditions.join(" AND "))));
@@ -497,7 +508,8 @@ impl SqlWriter {
         )
     }
 
-    /// Writes a name as it is if it has only harmless characters, which is usual. Otherwise writes its digits.
+    /// Returns the SQL literal for a group or topic. A name with unusual characters is hex-encoded to prevent
+    /// injection.
     fn name(&self, name: &str) -> String {
         let usual = |byte: u8| byte.is_ascii_alphanumeric() || b"_-%|".contains(&byte);
         if name.bytes().all(usual) { format!("'{name}'") } else { (self.text)(&hex::encode(name)) }

@@ -58,7 +58,7 @@ impl DriverPool {
         }
     }
 
-    /// Does what a start needs outside of any transaction: switches SQLite to WAL, and checks PostgreSQL's pooler.
+    /// Runs the start-up steps that cannot be in a transaction: switches SQLite to WAL, or checks PostgreSQL's pooler.
     pub(super) async fn set_up(&self) -> Result<(), DatabaseError> {
         match self {
             #[cfg(feature = "sqlite")]
@@ -83,7 +83,8 @@ impl DriverPool {
         }
     }
 
-    /// Opens a connection without retries and hooks. After a SET ROLE, it might not see the user's other sessions.
+    /// Opens a connection for looking up other sessions, without retries. It skips the pool's `after_connect`, because
+    /// a SET ROLE in that hook could hide those sessions.
     pub(super) fn connect_once(&self) -> BoxFuture<'_, sqlx::Result<DriverConnection>> {
         with_driver!(self, Self(pool) => Box::pin(async move { Ok(pool.connect_options().connect().await?.into()) }))
     }
@@ -99,7 +100,7 @@ async fn connect<DB: sqlx::Database<Connection: Into<DriverConnection>>>(
 
 /// What goes to the database in one round trip.
 pub enum SqlRequest<'r> {
-    /// Statements without values. Every database stops at the first one that fails.
+    /// Statements without bound parameters. Every database stops at the first one that fails.
     Script(String),
     /// One statement, which the driver keeps prepared.
     Statement(&'r str, &'r [SqlValue<'r>]),
@@ -107,7 +108,8 @@ pub enum SqlRequest<'r> {
 
 #[derive(Default)]
 pub struct SqlOutput {
-    /// How many statements completed. A driver may mistake the end of a connection for the end of the results.
+    /// How many statements completed. The count reveals a script that was cut short, because a driver may mistake a
+    /// closed connection for the end of the results.
     pub(super) statements: usize,
     pub(crate) rows_affected: u64,
     pub(super) rows: Vec<DriverRow>,
@@ -120,7 +122,7 @@ pub(super) trait SqlxConnection: Send {
     fn depth(&self) -> usize;
     fn begin_nested(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
     fn commit_nested(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
-    /// The rollback runs before the next statement.
+    /// Queues a rollback of the innermost savepoint. The driver runs it before the next statement.
     fn queue_nested_rollback(&mut self);
 }
 
@@ -191,7 +193,8 @@ impl DriverConnection {
         with_driver!(self, Self(connection) => connection)
     }
 
-    /// Waits until a queued rollback has run. On MySQL, a cancelled ping would leave its response to the next statement.
+    /// Waits until a queued rollback has run. Only SQLite uses a ping for this: on MySQL, the next statement would read
+    /// the response to a cancelled ping as its own.
     pub(super) fn flush(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
         match self {
             #[cfg(feature = "sqlite")]
@@ -203,7 +206,7 @@ impl DriverConnection {
         }
     }
 
-    /// Tells the server, which would otherwise log an aborted connection. It waits for no response.
+    /// Closes the connection gracefully, so that the server does not log it as aborted. It waits for no response.
     pub(super) fn close(self) -> BoxFuture<'static, sqlx::Result<()>> {
         with_driver!(self, Self(connection) => Box::pin(connection.close()))
     }

@@ -79,14 +79,14 @@ pub trait Database: sealed::Sealed + Clone + Send + Sync + 'static {
     #[doc(hidden)]
     const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// False if markers need a round trip of their own, so that a simulation can fail each step.
+    /// Whether markers may share a round trip with BEGIN or COMMIT. The simulation turns this off to fail each step.
     #[doc(hidden)]
     const COMBINES_STATEMENTS: bool = true;
 
-    /// `None`: the SDK does not support this connection of sea-orm.
+    /// Returns the underlying sqlx pool, or `None` for a sea-orm connection that the SDK does not support.
     #[doc(hidden)]
     fn driver_pool(&self) -> Option<DriverPool>;
-    /// Runs `begin`, and wraps its connection for this library.
+    /// Awaits `begin`, and wraps its connection in the transaction type for sqlx or sea-orm.
     #[doc(hidden)]
     fn wrap(
         &self,
@@ -196,20 +196,20 @@ pub trait Database: sealed::Sealed + Clone + Send + Sync + 'static {
 
 /// Fails like a broken connection if `work` takes too long.
 pub(crate) async fn with_timeout<T>(work: impl Future<Output = Result<T, DatabaseError>>) -> Result<T, DatabaseError> {
-    /// It includes opening a connection on a busy machine.
+    /// Long enough to open a connection on a busy machine, too.
     const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
     let timed_out = |_| Err(::sqlx::Error::Io(std::io::ErrorKind::TimedOut.into()).into());
     tokio::time::timeout(QUERY_TIMEOUT, work).await.unwrap_or_else(timed_out)
 }
 
-/// Says whether the statements may go to the database together. MySQL limits the size of a message, and an outbox row
-/// alone may take half of the default.
+/// Says whether the statements fit into one round trip. MySQL limits a request to `max_allowed_packet`, and one outbox
+/// row may take half of its default.
 fn fits_one_message(statements: &[String]) -> bool {
     const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
     statements.iter().map(String::len).sum::<usize>() <= MAX_MESSAGE_BYTES
 }
 
-/// Every database stops at the first statement of a message that fails.
+/// Joins statements into one script. Every database stops a script at the first statement that fails.
 fn join_statements(first: &str, others: &[String]) -> String {
     others.iter().fold(first.to_owned(), |sql, statement| sql + "; " + statement)
 }
@@ -358,7 +358,7 @@ pub enum DatabaseError {
     /// A savepoint was neither committed nor rolled back nor dropped before the commit.
     #[error("a nested transaction is still open: end it before the commit")]
     NestedTransactionOpen,
-    /// An inbox has this number of databases, and cannot choose one for a message.
+    /// The inbox has no database, or several without a function that chooses one. The value is their number.
     #[error("the inbox has {0} databases: give it one, or several and a function for Inbox::shard_by")]
     InvalidShards(usize),
     /// A setting of the database lets it lose commits. The text names the setting.
@@ -494,8 +494,8 @@ impl DatabaseError {
         self.database_error().is_some_and(|error| error.is_unique_violation())
     }
 
-    /// Says whether the standby is away, or the database is unreachable, read-only or timing out. A missing table, a revoked
-    /// grant and a locked row are no outage.
+    /// Says whether the synchronous standby is unavailable, or the database is unreachable, read-only or timing out. A
+    /// missing table, a revoked grant or a locked row is not an outage.
     pub(crate) fn is_outage(&self, dialect: &Dialect) -> bool {
         use ::sqlx::Error::{Io, PoolTimedOut, Protocol};
         match self {

@@ -19,7 +19,7 @@ static INSERT_INBOX_BATCH: InboxBatchStatements = InboxBatchStatements::new(|| {
     InboxBatchSql::conditional("(SELECT synchronous FROM pragma_synchronous) >= 2", "true", |_| "?".to_owned())
 });
 
-/// Violates a foreign key that COMMIT checks.
+/// Makes the transaction's COMMIT fail, by inserting a row that violates a deferred foreign key.
 const PREVENT_COMMIT: &str = "
     CREATE TEMP TABLE IF NOT EXISTS checkback_failed_publish (
         id INTEGER PRIMARY KEY,
@@ -141,7 +141,7 @@ pub(super) static SQLITE: Dialect = Dialect {
     is_outage: |_| false,
     is_read_only: |_| false,
     is_stale_session: |_| false,
-    // One writer at a time, from its begin.
+    // Transactions cannot conflict, because a writer holds the only write lock from its BEGIN IMMEDIATE.
     is_conflict: |_| false,
     is_lock_timeout: |error| primary_code(error) == BUSY,
 };

@@ -33,15 +33,16 @@ use running_checks::RunningChecks;
 
 /// Connections that only checks use. A service whose pool is exhausted must still be able to respond.
 const CHECK_CONNECTIONS: u32 = 3;
-/// As many checks as one broker sends at once.
+/// The most markers that one script reads. A broker sends up to this many checks at once.
 const IDS_PER_SCRIPT: usize = 2048;
-/// How often one checkback is tried if other transactions are faster.
+/// How often a checkback is tried if it conflicts with other transactions, for example in a deadlock.
 const CHECK_ATTEMPTS: u32 = 5;
 /// Timeout of one checkback. It includes opening a connection on a busy machine. The broker does not wait for the
 /// response, but asks again.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The horizon of a group without one: no missing marker proves anything. Somebody has emptied the table.
+/// The horizon of a group that has no row in `checkback_cleaned`, for example because somebody emptied the table. Every
+/// transaction is then before the horizon, so a missing marker never causes a rollback.
 const NO_HORIZON: UnixMillis = UnixMillis(i64::MAX);
 
 /// The timeouts and the retention of [`MarkerStore`].
@@ -110,11 +111,11 @@ pub struct MarkerStore<D: Database> {
     group: String,
     database_id: DatabaseId,
     options: MarkerOptions,
-    /// On Galera, a tombstone does not wait for an open transaction on another node, but aborts it. So every transaction gets
-    /// the whole deadline there, also one that has written its marker. Elsewhere this is zero.
+    /// The age below which no transaction gets a tombstone. On Galera it is the deadline, because a tombstone there
+    /// aborts an open transaction on another node instead of waiting for its marker's lock. Elsewhere it is zero.
     min_fence_age: Duration,
     future_dated_ids: Arc<FutureDatedIds>,
-    /// By id, `is_local` and deadline, on which a response depends.
+    /// The checks in progress. Concurrent checks with the same id, `is_local` and deadline share one response.
     running_checks: Arc<RunningChecks<(TransactionId, bool, Duration)>>,
 }
 
@@ -169,7 +170,7 @@ impl<D: Database> MarkerStore<D> {
         &self.group
     }
 
-    /// Says whether an error ends without an operator's change: a lock, a conflict with another transaction, or an outage.
+    /// Says whether a retry may succeed without an operator's help: after a lock timeout, a conflict or an outage.
     pub(crate) fn is_transient(&self, error: &DatabaseError) -> bool {
         let dialect = self.checks.dialect();
         error.is_lock_timeout(dialect) || error.is_conflict(dialect) || error.is_outage(dialect)
@@ -240,8 +241,8 @@ impl<D: Database> MarkerStore<D> {
         Ok(found)
     }
 
-    /// Reads in one round trip, because each one waits for a processor on a busy machine. `None`: the database
-    /// cannot do that.
+    /// Reads the markers' states with one round trip per batch, because round trips are slow on a busy machine. Returns
+    /// `None` if the dialect has no such script.
     async fn states_by_script(
         &self,
         ids: &[TransactionId],
@@ -307,8 +308,8 @@ impl<D: Database> MarkerStore<D> {
         markers.shared_check(id, owner, true).await
     }
 
-    /// Responds to a checkback about a transaction that may belong to another database. `is_local` says whether it does
-    /// not.
+    /// Responds to a checkback. `is_local` is false if the transaction may have run in another database, so that a
+    /// missing marker here proves nothing.
     pub(crate) async fn check(
         &self,
         id: TransactionId,
@@ -365,7 +366,8 @@ impl<D: Database> MarkerStore<D> {
     ) -> Result<Verdict, DatabaseError> {
         let replication = self.pool.replication().start_check_on(&self.checks, Duration::ZERO).await?;
         let decided = self.decide(id, owner, is_local).await;
-        // This covers errors too, because a commit that waits for a hanging standby keeps its marker locked.
+        // Check the standbys after an error, too. A commit that waits for a hanging standby keeps its marker locked, so
+        // a lock timeout may really be an outage.
         if !matches!(decided, Ok(Verdict::Unknown)) {
             replication.confirm().await?;
         }
@@ -424,8 +426,9 @@ impl<D: Database> MarkerStore<D> {
         Ok(found)
     }
 
-    /// Fails if `tx` is not in the database that was opened, as after a change in DNS or in a pooler. A tombstone or a missing
-    /// row there says nothing about a transaction here. A committed marker counts anywhere.
+    /// Fails if `tx` reached another database than the one that was opened, for example after a DNS change. A tombstone
+    /// or a missing row in the wrong database must not cause a rollback. A committed marker needs no such check,
+    /// because only the transaction itself can have written it.
     pub(crate) async fn require_same_database(&self, tx: &mut D::Tx) -> Result<(), DatabaseError> {
         let rows = D::rows::<1, 0>(tx, self.checks.dialect().database_id, &[]).await?;
         if rows.first().and_then(|row| DatabaseId::from_slice(&row.bytes[0])) == Some(self.database_id) {
@@ -435,7 +438,8 @@ impl<D: Database> MarkerStore<D> {
         }
     }
 
-    /// This needs a transaction of its own, because a strict server rejects writes to rows that changed since the snapshot.
+    /// Commits a barrier write, which forces all earlier commits to disk. It needs its own transaction, because a
+    /// server with strict snapshot isolation rejects writes to rows that changed after the reader's snapshot.
     async fn make_visible_rows_durable(&self) -> Result<(), DatabaseError> {
         if self.checks.dialect().barrier.is_none() {
             return Ok(());
@@ -464,7 +468,8 @@ impl<D: Database> MarkerStore<D> {
         let mut tx = self.checks.begin(SqlTransactionPurpose::Write).await?;
         let written = insert_row::<D>(&mut tx, &id, owner, MarkerRow::TOMBSTONE).await?;
         if written {
-            // Not before the insert: a read would start MySQL's snapshot, and the horizon below would be out of date.
+            // This check must follow the insert. An earlier read would start MySQL's snapshot, and the horizon below
+            // would be stale.
             self.require_same_database(&mut tx).await?;
         }
         // Look at the horizon again, because a marker may have been committed and deleted since the first look.

@@ -96,6 +96,14 @@ pub struct TxnProducerBuilder<S> {
     sources: Vec<S>,
 }
 
+/// A shard before it is connected.
+struct ShardSource<V, R> {
+    checker: V,
+    /// Responds to the shard's checkbacks. Unlike `checker`, it may consult the other shards.
+    responder: R,
+    database_id: Option<DatabaseId>,
+}
+
 impl TxnProducerBuilder<NoChecker> {
     pub(super) fn new(name_servers: String) -> Self {
         Self {
@@ -185,18 +193,17 @@ impl<S> TxnProducerBuilder<S> {
         self
     }
 
-    /// Connects one client for all shards. `responders` and `sources` have one entry for each shard, and are not empty.
-    async fn connect<V: Checker>(
+    /// Connects one client for all shards. There must be at least one.
+    async fn connect<V: Checker, R: Checker>(
         self,
-        responders: Vec<impl Checker>,
-        sources: Vec<(V, Option<DatabaseId>)>,
+        sources: Vec<ShardSource<V, R>>,
     ) -> Result<Vec<Shard<V>>, BuildError> {
-        let role = if sources[0].1.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
+        let role = if sources[0].database_id.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
         let counters = Arc::<TxnCounters>::default();
         let running = TaskTracker::new();
         let mut routes = Vec::new();
         let mut shards = Vec::new();
-        for (responder, (checker, database_id)) in responders.into_iter().zip(sources) {
+        for ShardSource { checker, responder, database_id } in sources {
             let parts = ProducerParts {
                 topics: self.topics.iter().cloned().collect(),
                 counters: counters.clone(),
@@ -289,8 +296,13 @@ impl<D: Database> TxnProducerBuilder<D> {
             stores.push(MarkerStore::open(database.clone(), &self.group, self.options).await?);
         }
         shards::validate(&stores)?;
-        let sources = stores.iter().map(|markers| (markers.clone(), Some(markers.database_id()))).collect();
-        let shards = self.connect::<MarkerStore<D>>(ShardedChecker::<D>::for_each_shard(stores), sources).await?;
+        let stores: Arc<[MarkerStore<D>]> = stores.into();
+        let mut sources = Vec::new();
+        for (index, markers) in stores.iter().enumerate() {
+            let responder = ShardedChecker::<D>::new(stores.clone(), index);
+            sources.push(ShardSource { checker: markers.clone(), responder, database_id: Some(markers.database_id()) });
+        }
+        let shards = self.connect::<MarkerStore<D>, ShardedChecker<D>>(sources).await?;
         shards.iter().for_each(spawn_tasks);
         Ok(TxnProducer::from_shards(shards))
     }
@@ -319,7 +331,8 @@ impl TxnProducerBuilder<CustomChecker> {
     pub async fn build(self) -> Result<TxnProducer<CustomChecker>, BuildError> {
         self.check()?;
         let checker = self.sources[0].clone();
-        Ok(TxnProducer::from_shards(self.connect(vec![checker.clone()], vec![(checker, None)]).await?))
+        let source = ShardSource { checker: checker.clone(), responder: checker, database_id: None };
+        Ok(TxnProducer::from_shards(self.connect(vec![source]).await?))
     }
 }
 

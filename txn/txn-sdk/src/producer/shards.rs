@@ -24,9 +24,8 @@ pub(super) struct ShardedChecker<D: Database> {
 }
 
 impl<D: Database> ShardedChecker<D> {
-    pub(super) fn for_each_shard(shards: Vec<MarkerStore<D>>) -> Vec<Self> {
-        let shards: Arc<[MarkerStore<D>]> = shards.into();
-        (0..shards.len()).map(|index| Self { shards: shards.clone(), index }).collect()
+    pub(super) fn new(shards: Arc<[MarkerStore<D>]>, index: usize) -> Self {
+        Self { shards, index }
     }
 }
 

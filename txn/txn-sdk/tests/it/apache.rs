@@ -51,7 +51,7 @@ async fn on_apaches_broker_each_payment_becomes_one_packet_too() {
     rejects_checkback_extensions(&address).await;
 }
 
-/// By name, and nothing is stored: Apache's brokers would take the message and do nothing of what it asks for.
+/// The error names the unsupported feature, and nothing is stored. Apache's broker would silently ignore the feature.
 async fn rejects_checkback_extensions(names: &str) {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
     let txn = TxnProducer::builder(names)

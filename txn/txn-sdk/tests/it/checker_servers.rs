@@ -189,7 +189,7 @@ async fn checks_on_two_galera_nodes_do_not_abort_each_other() {
     }
     for node in [&first, &second] {
         let conflicts = connect(node, None).await.count(CONFLICTS).await;
-        // Two barriers have the same key once in 65,536 times.
+        // A few conflicts are allowed, because two barrier writes pick the same row once in 65,536 times.
         assert!(conflicts < 5, "{conflicts} conflicts");
     }
 }

@@ -1,4 +1,4 @@
-//! Messages in commit order: each half message names the last committed message of its key, and goes to the key's home.
+//! Commit order: each half message refers to the last committed message of its order key, and goes to the key's queue.
 
 use std::{collections::BTreeSet, future::ready, time::Duration};
 

@@ -38,7 +38,7 @@ pub(crate) enum SendBehavior {
     Store,
     /// Stored, and no response.
     StoreSilently,
-    /// Stored, and the response waits until the test sets another behaviour. Then it has this code.
+    /// Stores the message, and responds with this code only after the test has set another behaviour.
     StoreAndHold(i32),
     /// Stored, and the response has this code: not flushed, not replicated.
     StoreAndRespond(i32),

@@ -285,7 +285,7 @@ async fn each_group_cleans_its_own_markers<D: TestDatabase>(engine: DatabaseEngi
             MarkerGroupAndTopic { group, topic: "ORDER_PAID" },
         )
     };
-    // One collation takes their names for the same.
+    // Some collations treat these names as equal.
     let ((short, short_owner), (long, long_owner)) = (open("orders", 2).await, open("ORDERS", 30).await);
     let commit = async |owner: MarkerGroupAndTopic<'static>| {
         let (id, mut tx) = (born(8 * DAY), short.database().begin().await.unwrap());

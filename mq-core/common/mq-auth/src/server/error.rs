@@ -1,7 +1,5 @@
 //! Errors of authentication and of the user table. None of them contains a secret.
 
-use mq_protocol::codes::response;
-
 /// An error quotes at most this many characters of a caller's text.
 const MAX_QUOTED_CHARS: usize = 80;
 
@@ -71,15 +69,6 @@ impl UserError {
 
     pub(super) fn unknown_user(name: &str) -> Self {
         Self::UnknownUser(shortened(name))
-    }
-
-    /// The remoting response code. Apache responds with 16 to a user that is unknown or exists already.
-    #[must_use]
-    pub const fn response_code(&self) -> i32 {
-        match self {
-            Self::Invalid(_) | Self::LimitExceeded { .. } | Self::Unreadable { .. } => response::INVALID_PARAMETER,
-            _ => response::NO_PERMISSION,
-        }
     }
 }
 

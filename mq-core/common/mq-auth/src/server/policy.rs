@@ -48,11 +48,6 @@ impl PolicyEntry {
     }
 
     #[must_use]
-    pub fn policy_type(&self) -> PolicyType {
-        self.policy_type
-    }
-
-    #[must_use]
     pub fn info(&self) -> PolicyEntryInfo {
         PolicyEntryInfo {
             resource: self.resource.to_string(),

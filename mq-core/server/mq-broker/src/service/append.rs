@@ -97,7 +97,7 @@ impl PreparedAppend {
 /// Requests that are appended together. `R` is what the caller needs to respond to one of them.
 pub(crate) struct AppendBatch<R> {
     entries: Vec<AppendBatchEntry<R>>,
-    /// A drain waits until the batch has been appended or dropped.
+    /// Held while the batch contains sends, so that a drain waits until they have been appended or dropped.
     pub(super) permit: Option<SendPermit>,
 }
 
@@ -172,9 +172,11 @@ pub(super) fn writable_topic(
     Ok(topic)
 }
 
-/// Appends the records that retry, move or recall an accepted message, and returns their end. They count as one message
-/// of `bytes` against the quota of `payer`. They may use more of the reserve than a send, and still more if they
-/// release the record at `releases` for an overdue deletion.
+/// Appends the records that retry, move or recall an accepted message, and returns the log offset after them. They
+/// count as one message of `bytes` against the quota of `payer`.
+///
+/// On a nearly full disk, they may use more of the disk reserve than a send. `releases` is the position of a record
+/// that they make obsolete. If that record blocks an overdue deletion, they may use still more.
 pub(super) fn append_delivery(
     broker: &Broker,
     payer: Option<&Connection>,
@@ -228,7 +230,8 @@ impl<R> AppendBatch<R> {
         charge_send(broker, from, messages, bytes).inspect_err(|_| self.entries.truncate(before))
     }
 
-    /// Appends the only request, which is no half message. Also returns the offset that its response waits for.
+    /// Appends a batch of one request, which must not be a half message. Returns its receipt, and the log offset that
+    /// must be committed before the client gets the response.
     pub(super) fn append_one(
         mut self,
         broker: &Broker,

@@ -239,8 +239,10 @@ async fn track_after_commit(
     half_messages: Vec<(LogOffset, StoredHalf)>,
 ) {
     for (at, half) in half_messages {
-        let is_committed = high_watermark.wait_for(|high_watermark| *high_watermark >= at).await.is_ok();
-        let Some(broker) = broker.upgrade().filter(|_| is_committed) else { return };
+        if high_watermark.wait_for(|high_watermark| *high_watermark >= at).await.is_err() {
+            return;
+        }
+        let Some(broker) = broker.upgrade() else { return };
         broker.leader_state.track_half_messages(&broker.transactions, vec![half]);
     }
 }

@@ -46,7 +46,7 @@ impl Service {
         &self.broker.settings.config
     }
 
-    /// Returns the view by which a front end routes calls. It takes no lock.
+    /// Returns the cluster's brokers and their masters, so that a front end can route calls. It takes no lock.
     #[must_use]
     pub fn known_cluster(&self) -> Arc<ClusterView> {
         self.broker.metadata.cluster.view()

@@ -1,4 +1,5 @@
-//! How a held pop returns to the task that awaits it. A session gets its polls back through its connection instead.
+//! Lets a task, such as a gRPC call, await a pop that is held as a long poll. A remoting session does not need this,
+//! because its woken polls arrive through its connection.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use crate::error::BrokerError;
 use crate::peers::held_pops::{PendingPop, PopRequest};
 use crate::peers::long_polls::LongPollId;
 
-/// Dropping it removes the pop, so that a client that has hung up does not count toward the limits of held polls.
+/// A long-polling pop that a task awaits. Dropping it cancels the poll, so that a disconnected client does not count
+/// toward the limits of held polls.
 pub(super) struct AwaitedPop {
     pub(super) broker: Arc<Broker>,
     /// `None`: the pop is no longer held.

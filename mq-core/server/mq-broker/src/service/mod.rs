@@ -40,8 +40,6 @@ mod transaction;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mq_auth::Principal;
-
 pub use self::append::SendReceipt;
 pub(crate) use self::append::{AppendBatch, AppendResult};
 pub(crate) use self::commit::{CommitResult, CommitWaitQueue, ReplicationOutcome};
@@ -98,15 +96,8 @@ impl Service {
         Connection::with_protocol(ConnectionId::next(), address, protocol)
     }
 
-    /// Like [`Service::connect_with`], for a peer whose node certificate the caller has verified. It has all rights.
-    #[must_use]
-    pub fn connect_node(&self, address: SocketAddr, protocol: ClientProtocol) -> Connection {
-        let connection = self.connect_with(address, protocol);
-        connection.bind(Principal::Node, None);
-        connection
-    }
-
-    /// Repeats the checks that have found no producer in this client's groups. Call it when checks can reach it again.
+    /// Repeats the checkbacks of this client's producer groups that found no reachable producer. Call it when the
+    /// client can receive checkbacks again.
     pub fn repeat_missed_checks(&self, connection: &Connection) {
         self.broker.peers.clients.producer_reachable(connection.id());
     }

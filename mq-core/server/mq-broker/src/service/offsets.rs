@@ -28,9 +28,11 @@ pub enum OffsetCommitAckMode {
 }
 
 impl Service {
-    /// Returns a group's offset in a queue. A group without one starts where its settings say. Without such a setting
-    /// it starts at the queue's first message if that is still young, whatever the consumer asks for, so that messages
-    /// sent during its setup are not skipped. In an empty queue it starts at the next message.
+    /// Returns a group's committed offset in a queue. A group without one starts where its settings say.
+    ///
+    /// Without such a setting, the group starts at the queue's first message if that is recent (`young_queue_start`),
+    /// even if the consumer wants to start at the end. Otherwise it would skip the messages that were sent while it was
+    /// starting up. In an empty queue it starts at the next message.
     pub fn fetch_offset(&self, from: &Connection, header: QueryConsumerOffset) -> PendingResult<'_, QueueOffset> {
         self.begin(from, Operation::FetchOffset, [Target::GroupAndTopic(&header.consumer_group, &header.topic)])
             .run(|broker| fetch(broker, from, header))
@@ -44,7 +46,8 @@ impl Service {
         mode: OffsetCommitAckMode,
     ) -> PendingResult<'_, ()> {
         let target = Target::GroupAndTopic(&header.consumer_group, &header.topic);
-        // A pull commits offsets too, so a Deny of Update does not concern a consumer.
+        // A caller that may pull can commit offsets with its pulls. So it may also commit here, even if its access list
+        // denies Update.
         let is_consumer = self.broker.allows(from, Operation::Pull.requirement(), target);
         let operation = if is_consumer { Operation::Pull } else { Operation::CommitOffset };
         self.begin(from, operation, [target]).run(|broker| commit(broker, from, header, mode))
@@ -82,7 +85,8 @@ fn fetch(broker: &Arc<Broker>, from: &Connection, header: QueryConsumerOffset) -
     let QueryConsumerOffset { consumer_group: group, topic, queue_id, set_zero_if_not_found, .. } = header;
     // Tools that only look at the offset set this flag.
     let is_read_only = set_zero_if_not_found == Some(false);
-    if !is_read_only && has_queue(&broker.metadata.topics, &topic, queue_id) {
+    let is_configured = has_queue(&broker.metadata.topics, &topic, queue_id);
+    if !is_read_only && is_configured {
         broker.metadata.offsets.note_query(&group, &topic, queue_id, from.id().into());
     }
     if let Some(offset) = broker.metadata.offsets.get(&group, &topic, queue_id) {
@@ -91,8 +95,7 @@ fn fetch(broker: &Arc<Broker>, from: &Connection, header: QueryConsumerOffset) -
     if is_read_only {
         return Err(BrokerError::no_offset(&group, &topic));
     }
-    let start =
-        broker.metadata.groups.start_of(&group).filter(|_| has_queue(&broker.metadata.topics, &topic, queue_id));
+    let start = if is_configured { broker.metadata.groups.start_of(&group) } else { None };
     // Messages may have to be read from disk.
     Ok(Completion::blocking(broker, move |broker| match start {
         Some(start) => {
@@ -103,7 +106,7 @@ fn fetch(broker: &Arc<Broker>, from: &Connection, header: QueryConsumerOffset) -
         }
         None => {
             let stored = broker.log.store.queue_bounds(&topic, queue_id);
-            // A queue that does not exist looks empty, but has no start.
+            // The store reports a missing queue as empty, but only an existing queue has a start offset.
             let exists = has_queue(&broker.metadata.topics, &topic, queue_id) || stored.min < stored.max;
             let start = if exists { young_queue_start(&broker.log, &topic, queue_id)? } else { None };
             ready(start.ok_or_else(|| BrokerError::no_offset(&group, &topic))?)
@@ -227,7 +230,7 @@ fn clone_group(broker: &Broker, header: CloneGroupOffset) -> CompletionResult<()
         group.subscriptions().map(|subscription| subscription.topic.clone()).collect::<Vec<_>>()
     });
     let mut consumed = metadata.offsets.topics_of(&src_group);
-    // Each group has its own retry topics.
+    // Offsets in the source group's retry topics are useless to the target group, which has its own.
     consumed.retain(|name| !topic::is_retry(name));
     consumed.extend(metadata.lite_group(&src_group).map(|settings| settings.parent));
     for topic in named.unwrap_or(consumed) {
@@ -246,7 +249,8 @@ fn clone_topic(broker: &Broker, source: &str, target: &str, topic: &str) -> Resu
     if broker.lite_binding(source, topic).is_none() && broker.lite_binding(target, topic).is_none() {
         return broker.redirect(target, topic, &broker.metadata.offsets.queue_offsets(source, topic));
     }
-    // Offsets in queues and positions in lite topics do not translate into each other.
+    // Both groups must be bound to this lite topic parent, because queue offsets cannot be converted to positions in
+    // lite topics, or back.
     binding(broker, source, topic)?;
     binding(broker, target, topic)?;
     let parent = broker.delivery.lite.get_or_create(topic);

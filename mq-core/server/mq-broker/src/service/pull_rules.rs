@@ -1,4 +1,4 @@
-//! The rules of a pull, and its read: a request comes in, messages as they are in the log go out.
+//! Validates a pull and reads its messages, which are returned as they are encoded in the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +88,7 @@ pub(super) fn accept(
 
 /// Returns the broker that should read old messages from its disk for this group.
 fn broker_if_behind(settings: &Settings, role: &RoleState, group: Option<&SubscriptionGroupConfig>) -> u64 {
-    // Only the master delivers to a group with a rate.
+    // Only the master enforces a group's rate limit, so such a group is never sent to a slave.
     if group.is_some_and(|group| group.attributes.contains_key(throttle::RATE)) {
         return MASTER_ID;
     }

@@ -20,7 +20,7 @@ use crate::peers::connection::Connection;
 /// `maxMsgsNumBatch` and `defaultQueryMaxNum`.
 const MAX_MESSAGES: i32 = 64;
 const MAX_PER_UNIQUE_KEY: i32 = 32;
-/// The topics in which messages wait for their `REAL_TOPIC`.
+/// The system topics that store messages, such as half or delayed ones, until they are published to their `REAL_TOPIC`.
 const WAITING_TOPICS: [&str; 4] = [topic::HALF, topic::CHECK_MAX_TIME, topic::SCHEDULE, topic::TIMER];
 
 impl Service {
@@ -114,8 +114,9 @@ impl Service {
     }
 }
 
-/// Leaves out the waiting messages of topics that the caller may not search. The others need Get, because a consumer must
-/// not see a message before it is committed and due.
+/// Filters records of [`WAITING_TOPICS`], keeping those whose `REAL_TOPIC` the caller may search. Fails unless the
+/// caller also has the Get permission on that topic, because a consumer must not see a message before it is committed
+/// and due.
 fn filter_by_real_topic(broker: &Broker, from: &Connection, records: Vec<Bytes>) -> Result<Vec<Bytes>, BrokerError> {
     let mut allowed = Vec::new();
     for record in records {

@@ -118,7 +118,8 @@ pub(crate) fn begin(
 /// Returns the first offset of a young queue: an empty one, or one whose first message is local and may be in memory.
 /// Apache looks at offset 0, but our queues continue their offsets when a topic is deleted and created again.
 pub(crate) fn young_queue_start(log: &Log, topic: &str, queue: QueueId) -> Result<Option<QueueOffset>, BrokerError> {
-    // Without a start, a client would ask for the queue's end, and skip a message that arrives in between.
+    // An empty queue needs a start offset, too. Otherwise the client would ask for the queue's end in a second request,
+    // and skip a message that arrives between the two.
     if let Ok(bounds) = log.queue_bounds(topic, queue)
         && bounds.min == bounds.max
     {

@@ -1,8 +1,8 @@
-//! The receipt of a popped message, and what settling it means in an ordinary queue.
+//! Verifies the receipt of a message that was popped from an ordinary queue, and settles the message.
 //!
-//! A handle with a log offset comes from the broker. It is rejected if it has expired, or does not belong to its record.
-//! Remoting clients put their handles together themselves, so these only have to name a message. If that is no longer in
-//! flight, the record is written and changes nothing.
+//! A receipt handle with a log offset was issued by the broker. It is rejected if it has expired or does not match the
+//! stored message. Remoting clients build their own handles without a log offset, so only their queue and queue offset
+//! are checked. Acknowledging such a message when it is no longer in flight writes a record without effect.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -24,10 +24,11 @@ use crate::error::BrokerError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PopReceipt {
     pub group: ByteString,
-    /// The topic that is authorized. The handle's mark says whether the message lies in its retry topic instead.
+    /// The topic for which permissions are checked. `handle.mark` says whether the message is stored in this topic or
+    /// in the group's retry topic for it.
     pub topic: ByteString,
     pub handle: ReceiptHandle,
-    /// The messages of a handle without an offset. One record acknowledges them all.
+    /// The queue offsets of a batch acknowledgement, whose handle has no offset. One record acknowledges them all.
     pub(crate) batch: Vec<QueueOffset>,
 }
 
@@ -82,7 +83,8 @@ impl<'r> QueueReceipt<'r> {
         broker.metadata.group(group).map_err(BrokerError::invalid_receipt)?;
         broker.metadata.topic(stored_topic).map_err(BrokerError::invalid_receipt)?;
         let QueueBounds { min, max } = self.local_bounds();
-        // A message whose file was deleted since the pop has no entry and is still in flight.
+        // Retention may have deleted the message since the pop. It is still in flight, so an offset before the start of
+        // the local queue is accepted unchecked.
         let belongs = ((min..max).contains(&offset)
             && broker.log.store.log_offset(stored_topic, handle.queue_id, offset)? == Some(log_offset))
             || offset < self.local_bounds().min;
@@ -129,10 +131,11 @@ impl<'r> QueueReceipt<'r> {
         }
         let revive_queue = self.revive_queue()?;
         let pops = &broker.delivery.pops;
-        // A client can repeat an acknowledgement without end, so the last part of a full disk's reserve only takes
-        // those that end a delivery.
+        // Repeated acknowledgements could use up the disk reserve. So when little of it is left, an acknowledgement is
+        // only written if its message is still in flight.
         if let Err(error) = broker.log.store.check_reserve(AppendPriority::Delivery, 0) {
-            // Otherwise a message would stay in flight for its repeated acknowledgements until the next revival round.
+            // Apply the earlier acknowledgements first, or their messages would count as in flight until the next
+            // revival round.
             pops.catch_up(&broker.metadata.offsets)?;
             if !pops.ends_delivery(&ack) {
                 return Err(error.into());
@@ -189,7 +192,7 @@ impl<'r> QueueReceipt<'r> {
             let invisible_time = visible_at.0.saturating_sub(handle.pop_time.0);
             return Ok((ReceiptHandle { invisible_time, ..handle.clone() }, None));
         }
-        // A client can repeat this without end, so it leaves the last part of the reserve.
+        // A client can change the visibility any number of times, so this must not use up the disk reserve.
         broker.log.store.check_reserve(AppendPriority::Delivery, 0)?;
         // It must be later than the old one, so that the two handles differ.
         let pop_time = now.max(UnixMillis(handle.pop_time.0.saturating_add(1)));

@@ -42,7 +42,8 @@ impl Service {
         let group = request.group.clone();
         let topic = request.topic.clone();
         let limits_attempts = !request.is_orderly;
-        // The batch is filled together with the pop, so it also covers the wait for the disk.
+        // The batch takes the messages as soon as they are popped. If the caller cancels during the wait for the disk,
+        // dropping the batch returns them to the group.
         let outcome =
             self.pop(from, request, PopMode::Managed).and_then(move |popped| batch.fill(&group, &topic, popped));
         async move {
@@ -51,7 +52,7 @@ impl Service {
                 // Boxed, so that a waiting receive does not keep the memory of this rare case.
                 let moved = Box::pin(self.move_to_dead_letters(&batch.from, None, &batch.messages[at].receipt)).await;
                 match moved {
-                    // The dead letters are not writable, so the messages get another attempt.
+                    // The dead-letter topic is not writable, so the messages get another attempt.
                     Err(error) if error.kind() == ErrorKind::PermissionDenied => break,
                     // A message whose handle has expired meanwhile comes again.
                     Err(error) if error.kind() != ErrorKind::MessageNotFound => return Err(error),

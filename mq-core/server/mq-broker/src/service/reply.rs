@@ -16,11 +16,11 @@ use crate::peers::clients::Clients;
 use crate::peers::connection::{Connection, RequestSender};
 
 impl Service {
-    /// Delivers a reply. It succeeds if the requester got it, and has a receipt if the copy was stored. It keeps the
-    /// buffers of `reply` while it waits for the requester.
+    /// Delivers a reply message to the client that sent the request, and succeeds if that client got it. Returns a
+    /// receipt if a copy of the reply was also stored. The buffers of `reply` stay allocated during the wait.
     pub(crate) fn reply(&self, from: &Connection, reply: &SendRequest<'_>) -> PendingResult<'_, Option<SendReceipt>> {
         self.run(from, Operation::Reply, |broker| {
-            // The copy is stored in whatever topic the request names.
+            // The sender chooses the topic of the stored copy, so any but the reply topic needs permission to send.
             if **reply.topic != *topic::reply_topic(&broker.settings.config.cluster_name) {
                 broker.authorize(from, Operation::Send.requirement(), [Target::Topic(reply.topic)])?;
             }

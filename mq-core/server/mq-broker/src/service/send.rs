@@ -50,7 +50,7 @@ pub struct SendRequest<'a> {
 }
 
 impl<'a> SendRequest<'a> {
-    /// Returns the first send of one message, to any queue.
+    /// Creates a request for a single message that is not a retry. The broker chooses the queue.
     #[must_use]
     pub fn new(
         producer_group: &'a ByteString,
@@ -159,7 +159,8 @@ impl Service {
         let permit = batch.permit.is_none().then(|| broker.leader_state.drain.fence.permit());
         broker.check_fence(|| sends.iter().all(|send| send.is_oneway || topic::is_retry_or_dead_letter(send.topic)))?;
         batch.push_sends(broker, from, request, sends.iter().map(|send| prepare(broker, from, send)))?;
-        // An empty batch is not appended, so it must not keep the permit of a rejected send.
+        // The batch takes the permit only on success. After a rejection it may be empty and never be appended, so its
+        // permit would block a drain.
         if permit.is_some() {
             batch.permit = permit;
         }

@@ -125,8 +125,8 @@ fn target(broker: &Broker, send: &SendRequest<'_>) -> Result<SendTarget, BrokerE
     Ok(SendTarget { topic: send.topic.clone(), queue_id, last_queue, dead_letter: false, is_new })
 }
 
-/// Returns the queue that the home of an order key names. This broker must own it, and it must be writable and
-/// readable.
+/// Returns the queue in `home`, the `BROKER_NAME:QUEUE_ID` to which an order key is assigned. Fails unless this broker
+/// owns the keys of that broker, and the queue is both writable and readable.
 fn home_queue(broker: &Broker, home: &str, config: &TopicConfig) -> Result<QueueId, BrokerError> {
     let parsed = home.rsplit_once(':').and_then(|(name, queue)| Some((name, queue.parse::<u32>().ok()?)));
     let Some((name, queue)) = parsed else {

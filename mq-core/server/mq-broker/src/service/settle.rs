@@ -119,7 +119,8 @@ impl Service {
         Ok(handle)
     }
 
-    /// The copy counts against the quota of `payer`. A move that the broker decides on has none.
+    /// Moves a popped message to the group's dead-letter topic. The dead letter counts against the quota of `payer`,
+    /// which is `None` if the broker moves a message that has used up its attempts.
     pub(super) async fn move_to_dead_letters(
         &self,
         from: &Connection,

@@ -12,10 +12,11 @@ use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_REUSED_CAPACITY;
 use crate::peers::connection::Connection;
 
-/// A producer's verdict. A half message that differs in any part that the request names is not ended.
+/// A producer's verdict on a half message. It only applies if the half message matches every identifying field that is
+/// set, such as `topic` or `unique_key`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerdictRequest {
-    /// Names the connection's client in the history of the transaction. `None`: its address does.
+    /// Identifies the producer in the transaction's history. `None`: the connection's address is used.
     pub client_id: Option<ClientId>,
     pub producer_group: ByteString,
     pub topic: Option<ByteString>,
@@ -24,7 +25,7 @@ pub struct VerdictRequest {
     /// key is meant.
     pub position: Option<(QueueOffset, LogOffset)>,
     pub verdict: Verdict,
-    /// True if it responds to a check, so that the connection has room for another one.
+    /// True if the verdict responds to a checkback, which then no longer counts as outstanding on the connection.
     pub is_check_response: bool,
     /// True if the verdict is unknown because the producer's database is down. The count of checks then begins again.
     pub is_store_unavailable: bool,

@@ -23,7 +23,7 @@ use crate::tables::config_file::ConfigSaveError;
 use crate::tables::durable_table::{DurableTable, ObservableTable, TableContents, as_json};
 use crate::tables::table_file::TableFile;
 
-/// Limit of the placements, which is that of the topics.
+/// A topic has at most one placement, so this equals the maximum number of topics.
 const MAX_PLACEMENTS: usize = 100_000;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -39,7 +39,8 @@ pub(crate) struct ClusterFile {
 }
 
 impl ClusterFile {
-    /// Lets a lone broker keep its keys when an operator renames it.
+    /// Sets the broker name. If an operator has renamed the cluster's only broker, the placements are rewritten too,
+    /// because they would otherwise assign keys to a broker that no longer exists.
     fn with_name(mut self, name: &str) -> Self {
         if self.name != name && self.names.is_empty() {
             for (owner, _) in self.placements.values_mut().flat_map(|it| &mut Arc::make_mut(it).segments) {
@@ -49,7 +50,7 @@ impl ClusterFile {
         Self { name: name.to_owned(), ..self }
     }
 
-    /// Returns true if the file has changed.
+    /// Stores a broker's drain state if it is newer than the known one. Returns true if the file has changed.
     fn merge(&mut self, record: BrokerRecord) -> bool {
         let is_new = match self.names.get(&record.name) {
             Some(known) => record.supersedes(known),
@@ -82,21 +83,22 @@ pub(crate) struct KnownMasters {
 
 pub(crate) struct ClusterTable {
     name: String,
-    /// A store that has left its group keeps its cursor, but tools must not expect it to follow the catalog.
+    /// True in a replica group. Otherwise the view omits the catalog cursor: a store that has left its group still has
+    /// one, but no longer follows the catalog.
     in_group: bool,
     file: DurableTable<ClusterFile>,
-    /// The lock also orders the publications of the view.
+    /// `publish` holds this lock throughout, so that an older view never overwrites a newer one.
     masters: Mutex<KnownMasters>,
     /// Sends read the view here, without a lock.
     view: ArcSwap<ClusterView>,
-    /// Caches whether the view has a predecessor, because every pull and pop asks.
+    /// True if [`Self::predecessor`] would return a broker. It is cached, because every pull and pop checks it.
     has_predecessor: AtomicBool,
     changes: watch::Sender<Arc<ClusterView>>,
-    /// The node's channel, which outlives this table.
+    /// Gets the same views as `changes`. It belongs to the node, so its subscribers outlive this table.
     node_changes: OnceLock<watch::Sender<Arc<ClusterView>>>,
-    /// Held while a topic is pinned, so that its first sends share one round of requests.
+    /// Held while a topic is assigned its placement, so that concurrent first sends ask the other brokers only once.
     pub(crate) pinning: tokio::sync::Mutex<()>,
-    /// The existing topics whose sends need a placement, and cannot wait for it.
+    /// Topics for which a background task has to assign a placement, because a remoting send cannot wait for that.
     pub(crate) topics_to_pin: watch::Sender<BTreeSet<String>>,
 }
 
@@ -127,7 +129,7 @@ impl ClusterTable {
         ClusterFile::clone(&self.file.current())
     }
 
-    /// Makes a slave's table that of its master.
+    /// Replaces a slave's table with its master's.
     pub(crate) fn copy(&self, master: ClusterFile) -> Result<(), BrokerError> {
         let master = master.with_name(&self.name);
         self.change(|file| {
@@ -213,7 +215,7 @@ impl ClusterTable {
         self.change(|file| Ok(file.catalog.replace(cursor) != Some(cursor)))
     }
 
-    /// Returns what a task has saved. Replication drops fields that are null.
+    /// Returns the progress that `task` has saved. `T` must accept missing fields, because replication drops nulls.
     pub(crate) fn progress<T: DeserializeOwned>(&self, task: &str) -> Option<T> {
         let saved = self.file.current().progress.get(task)?.clone();
         serde_json::from_value(saved).ok()
@@ -267,7 +269,7 @@ impl ClusterTable {
         Ok(())
     }
 
-    /// `edit` returns true if it has changed the file.
+    /// Applies `edit`, saves the file if `edit` returns true, and publishes the view.
     fn change(&self, edit: impl FnOnce(&mut ClusterFile) -> Result<bool, BrokerError>) -> Result<(), BrokerError> {
         self.file.change(|file| edit(file).map(|is_changed| is_changed.then_some(())))?;
         self.publish();

@@ -119,7 +119,10 @@ impl Journal {
 
     /// Makes all additions survive a power cut.
     pub(crate) fn sync(&mut self) {
-        let Some(file) = self.file.as_ref().filter(|_| !self.is_synced && !self.failed) else { return };
+        if self.is_synced || self.failed {
+            return;
+        }
+        let Some(file) = &self.file else { return };
         match file.sync() {
             Ok(()) => self.is_synced = true,
             Err(error) => self.fail(&error),
@@ -204,8 +207,8 @@ fn whole_frames<'b>(bytes: &'b [u8], magic: &[u8]) -> (Vec<&'b [u8]>, u64) {
         let mut head = &head[..];
         let length = head.get_u32() as usize;
         let crc = head.get_u32();
-        let Some((payload, behind)) = behind.split_at_checked(length).filter(|_| length > 0) else { break };
-        if crc32fast::hash(payload) != crc {
+        let Some((payload, behind)) = behind.split_at_checked(length) else { break };
+        if length == 0 || crc32fast::hash(payload) != crc {
             break;
         }
         frames.push(payload);
@@ -232,6 +235,8 @@ fn since_table<'f>(frames: &'f [&'f [u8]], table: TableFileVersion) -> Option<im
             _ => {}
         }
     }
-    let since = since.filter(|_| !is_outdated || table.is_backup)?;
-    Some(frames[since..].iter().copied().filter(|frame| !matches!(frame, [TABLE, ..] | [WRITTEN])))
+    if is_outdated && !table.is_backup {
+        return None;
+    }
+    Some(frames[since?..].iter().copied().filter(|frame| !matches!(frame, [TABLE, ..] | [WRITTEN])))
 }

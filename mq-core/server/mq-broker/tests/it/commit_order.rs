@@ -72,7 +72,7 @@ async fn commit_is_rejected_while_the_home_queue_is_gone() {
     broker.stop().await.unwrap();
 }
 
-/// A rejection would block the keys that a set has in other topics.
+/// A message set can span topics. Rejecting its commit would block its order keys in the topics that still exist.
 #[tokio::test]
 async fn commit_is_accepted_after_the_topic_was_deleted() {
     let env = BrokerEnv::new();

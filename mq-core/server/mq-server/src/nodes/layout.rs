@@ -249,6 +249,7 @@ impl NodeLayout {
             self.shared_settings.iter().flat_map(|setting| [setting.flag, setting.value.as_str()].map(OsString::from)),
         );
         arguments.extend(["--controller".into(), directory.join("controller").into()]);
+        // The default path is inside the controller's directory, which an operator may have to empty for a restore.
         arguments.extend(["--kv-config".into(), directory.join("kvConfig.json").into()]);
         ChildServerSpec {
             name: format!("namesrv {}", node + 1),

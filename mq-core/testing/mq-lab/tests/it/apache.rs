@@ -120,7 +120,7 @@ impl TestBroker {
         options.name_server = Some(namesrv);
         options.configuration = CONFIGURATION.to_owned();
         if directory.path().join("store/commitlog").exists() {
-            // The migration guide asks for this on the way back.
+            // The migration guide requires this setting when Apache's broker takes over a Checkback store.
             options.configuration.push_str("enableRetryTopicV2=true\n");
         }
         let broker = tokio::task::spawn_blocking(|| ApacheBroker::start(options)).await.unwrap().unwrap();

@@ -9,7 +9,7 @@ from ._sql import Transaction
 
 
 def track_writes() -> None:
-    """SQLAlchemy cannot tell later which of a session's connections have written, so the listeners start early."""
+    """Installs the event listeners early, because SQLAlchemy cannot tell later which connections have written."""
     if "sqlalchemy" in sys.modules and not sys.modules["sqlalchemy"].__version__.startswith("1."):
         import_module("._sqlalchemy", __package__)
 
@@ -23,7 +23,7 @@ def current_transaction(connection: object, is_async: bool) -> Transaction:
     transaction = _find_transaction(connection)
     name = type(connection).__name__
     if transaction is None:
-        # Cursors and transaction objects name their owner.
+        # The caller may have passed a cursor or a transaction, so also try its session or connection.
         for owner in (connection, getattr(connection, "session", None), getattr(connection, "connection", None)):
             with suppress(Exception):
                 _prevent_commit(owner)

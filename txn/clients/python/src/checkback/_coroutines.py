@@ -1,4 +1,4 @@
-"""Lets both APIs share their logic. It is written as coroutines, which never suspend on a synchronous connection."""
+"""Lets the sync and async APIs share code: coroutines that never suspend on a synchronous connection."""
 
 from collections.abc import Coroutine
 from inspect import isawaitable

@@ -55,7 +55,7 @@ def new_message(
     delay: timedelta = timedelta(),
     order_key: str | None = None,
 ) -> OutgoingMessage:
-    """Raises ValueError or TypeError."""
+    """Validates the arguments of `publish`. Raises ValueError or TypeError for an invalid one."""
     keys = tuple(keys) if isinstance(keys, Iterable) and not isinstance(keys, str) else (keys,)
     properties = _trace.with_current_context(properties or {})
     _require_text("a key", *keys)

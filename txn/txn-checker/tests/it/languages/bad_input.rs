@@ -21,7 +21,7 @@ async fn error_names_its_cause_without_a_wrong_verdict(variant: Variant, kind: D
     let mut service = deployment.driver(variant).await;
 
     assert_fails(&mut service, "missing-table", "txn-checker").await;
-    // It creates the tables.
+    // The checker runs only to create the tables.
     deployment.start_checker().kill().unwrap();
     reject_send(&deployment, &mut service).await;
     weaken_durability(&deployment, &mut service).await;

@@ -55,7 +55,7 @@ with_each_connection!(transaction_of_a_database_without_the_group_is_rejected);
 async fn transaction_of_a_database_without_the_group_is_rejected(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, FREQUENT_CHECKS).await;
     let other = ServiceDatabase::create(kind).await;
-    // It creates the tables.
+    // The checker runs only to create the tables.
     let mut other_checker = deployment.checker_of(&other);
     other_checker.start().unwrap();
     other_checker.kill().unwrap();

@@ -60,7 +60,7 @@ async fn consumer_replaces_silent_connections(variant: Variant, kind: DatabaseKi
 }
 
 async fn slow_handler_keeps_its_connection(variant: Variant, kind: DatabaseKind) {
-    /// A library gives up on a silent connection sooner.
+    /// Longer than any library waits before it closes a silent connection.
     const HANDLER_TIME: Duration = Duration::from_secs(25);
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _checker = deployment.start_checker();
@@ -79,7 +79,7 @@ async fn consumer_follows_a_switchover(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(old, "").await;
     let old = &deployment.database;
     for database in [old, &new] {
-        // It creates the tables.
+        // The checker runs only to create the tables.
         deployment.checker_of(database).start().unwrap();
     }
     let _service = start_consumer(&deployment, variant, "consume").await;
@@ -116,7 +116,7 @@ async fn member_has_queues_only_while_it_reaches_the_database(variant: Variant, 
 
 async fn waiters_commit_when_the_first_writer_of_a_key_rolls_back(variant: Variant, kind: DatabaseKind) {
     const LOCK_WAITS: &str = "SELECT 'waits' FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'";
-    /// InnoDB refreshes that table only if nobody has read it for 100 ms.
+    /// InnoDB refreshes `innodb_trx` only if nobody has read it for 100 ms.
     const REFRESH_PAUSE: Duration = Duration::from_millis(150);
     let server = DatabaseServer::start(kind, &[]).unwrap();
     let deployment = Deployment::start(ServiceDatabase::create_at(kind, |name| server.url(name)).await, "").await;
@@ -145,7 +145,7 @@ async fn waiters_commit_when_the_first_writer_of_a_key_rolls_back(variant: Varia
 }
 
 async fn transaction_with_an_old_snapshot_publishes_in_order(variant: Variant, kind: DatabaseKind) {
-    // It is the default since MariaDB 11.6.
+    // Snapshot isolation is on by default since MariaDB 11.6.
     let server = DatabaseServer::start(kind, &[("innodb-snapshot-isolation", "ON")]).unwrap();
     let deployment = Deployment::start(ServiceDatabase::create_at(kind, |name| server.url(name)).await, "").await;
     let _checker = deployment.start_checker();

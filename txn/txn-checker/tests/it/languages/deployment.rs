@@ -108,7 +108,7 @@ impl Deployment {
         eventually("the consumer group is created", async || self.admin.put_group(&group).await).await;
     }
 
-    /// Without retries, a used attempt shows as a dead letter.
+    /// Gives the group no retries, so that any delivery that counts as failed shows up as a dead letter.
     pub(super) async fn forbid_retries(&self) {
         let group =
             SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), retry_max_times: 0, ..Default::default() };

@@ -18,9 +18,9 @@ use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 
 const TRACE_ID: &str = "5ca1ab1e0000000000000000000000a7";
 const SPAN_ID: &str = "00000000000000b3";
-/// It is longer than the timers' precision and the latency of a verdict.
+/// A message delay that is too long to be confused with the timers' imprecision or a verdict's latency.
 const DELAY: Duration = Duration::from_secs(2);
-/// It is the default of no library.
+/// Differs from every library's default, so the test fails if a library ignores the option.
 const CONCURRENCY: usize = 6;
 /// A delivery may run its handler twice, so this many failures take at least three deliveries.
 const FAILURES: usize = 5;
@@ -76,7 +76,7 @@ impl<'a> FeatureRound<'a> {
         self.complete("close-consumer", "closed").await;
     }
 
-    /// It leaves the consumer running.
+    /// This case leaves the consumer running.
     async fn concurrency_limits_the_handlers(&mut self) {
         let bodies: Vec<String> = (200..=200 + CONCURRENCY).map(|number| number.to_string()).collect();
         for body in &bodies {
@@ -87,7 +87,7 @@ impl<'a> FeatureRound<'a> {
             matching(self.started(&bodies), |all| all.len() >= CONCURRENCY)
         })
         .await;
-        // A further handler would start in less time than a whole publication takes.
+        // Publish a message to let time pass. A handler beyond the limit would have started by its arrival.
         self.commit("commit", "299").await;
         self.deployment.wait_for_message(TOPIC, "299").await;
         let started = self.started(&bodies);
@@ -121,7 +121,7 @@ impl<'a> FeatureRound<'a> {
     async fn delay_counts_from_the_commit(&mut self) {
         let command = format!("publish delay={} end=stop", DELAY.as_millis());
         assert_eq!(self.service.run(&command, "delayed").await, "stopped");
-        // A delay from the send would be over at the commit.
+        // Hold the commit back. If the delay wrongly counted from the send, the message would appear at the commit.
         tokio::time::sleep(DELAY).await;
         let resumed = mq_client::now();
         self.commit("resume", "delayed").await;

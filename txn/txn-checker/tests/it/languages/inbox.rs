@@ -118,7 +118,7 @@ async fn only_a_bad_message_becomes_a_dead_letter_in_an_outage(variant: Variant,
     assert!(!database.proxy.is_armed());
 
     server.stop().unwrap();
-    // It is too long for the table `effects`.
+    // This body is too long for the table `effects`, so its handler always fails.
     let bad = "x".repeat(101);
     for body in std::iter::once(&bad).chain(&orders[1..]) {
         deployment.send(Message::new(TOPIC, body.clone())).await;
@@ -163,14 +163,14 @@ async fn new_group_starts_at_the_oldest_message(variant: Variant, kind: Database
 async fn checker_cleans_the_inbox_of_unlisted_groups() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, "").await;
     let database = &deployment.database;
-    // It creates the tables.
+    // The checker runs only to create the tables.
     deployment.start_checker().kill().unwrap();
     // A row expires only if its group has handled a much later message.
     let rows = "INSERT INTO checkback_inbox SELECT name::bytea, 'T', '', id::bytea, '', 0, ms, ms
         FROM (VALUES ('a'), ('b')) g (name), (VALUES ('old', 1000), ('later', 1000000000)) m (id, ms)";
     database.execute(rows).await;
     let _checker = deployment.start_checker();
-    // The deletion follows the horizon after a minute.
+    // Check only the horizons, because the checker deletes the rows a minute after it raises them.
     let groups =
         "SELECT convert_from(consumer_group, 'UTF8') FROM checkback_inbox_horizon WHERE horizon_ms = 1001 ORDER BY 1";
     eventually("both groups have a horizon", async || equal(database.texts(groups).await, ["a", "b"])).await;

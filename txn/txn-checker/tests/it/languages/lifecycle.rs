@@ -84,7 +84,7 @@ async fn death_after_an_outage_uses_an_attempt(variant: Variant, kind: DatabaseK
 
 async fn start_without_retries(kind: DatabaseKind) -> Deployment {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
-    // It creates the tables.
+    // The checker runs only to create the tables.
     deployment.start_checker().kill().unwrap();
     deployment.forbid_retries().await;
     deployment

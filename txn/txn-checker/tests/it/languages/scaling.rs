@@ -10,7 +10,7 @@ use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::test_rows;
 
-/// The key moves while clients still have the old route.
+/// Makes the drain so short that the order key moves to the new broker while clients still cache the old route.
 const SHORT_DRAIN: [&str; 2] = ["drainRouteRefreshMs=1000", "drainTimerHorizonMs=1000"];
 
 test_rows!(key_keeps_its_order_when_its_broker_is_replaced:
@@ -26,7 +26,7 @@ async fn key_keeps_its_order_when_its_broker_is_replaced(variant: Variant, kind:
     let mut cluster = NamesCluster::start(options).unwrap();
     let mut deployment = Deployment::in_cluster(ServiceDatabase::create(kind).await, &cluster);
     deployment.database.execute("ALTER TABLE effects ADD seq BIGSERIAL").await;
-    // It knows no topic, and has to find the second name by itself.
+    // The checker is given no topic, and has to discover the second broker by itself.
     let _checker = deployment.start_checker();
     let mut bodies = Vec::new();
     let mut first = deployment.driver(variant).await;
@@ -45,7 +45,7 @@ async fn key_keeps_its_order_when_its_broker_is_replaced(variant: Variant, kind:
     Box::pin(eventually("the key has moved", has_moved)).await;
     scaling::remove(&mut cluster, BROKER_A, BROKER_B).unwrap();
 
-    // This service has never seen the key's first home, and its first address is dead.
+    // This service starts after the key's first broker was removed, so its first broker address is dead.
     let mut after = deployment.driver(variant).await;
     for service in [&mut after, &mut during] {
         assert_eq!(publish_next(&deployment, service, &mut bodies).await, BROKER_B);
@@ -73,7 +73,7 @@ async fn home_may_be_newer_than_the_cached_route(variant: Variant, kind: Databas
         deployment.admin.readable_queues(TOPIC).await.unwrap().iter().any(|queue| queue.broker_name == BROKER_B)
     })
     .await;
-    // Another instance, with a newer route, could have chosen this home.
+    // Assign the key to the new broker, as another instance with a newer route could have done.
     deployment.database.execute(&format!("UPDATE checkback_order SET home = '{BROKER_B}:0'")).await;
     assert_eq!(publish_next(&deployment, &mut service, &mut bodies).await, BROKER_B);
 }

@@ -14,7 +14,7 @@ use super::test_rows;
 
 struct TwoShards {
     _checker: CheckerProcess,
-    /// Its database is shard 0.
+    /// The deployment's own database is shard 0.
     deployment: Deployment,
     second: ServiceDatabase,
     _directory: TempDir,

@@ -63,7 +63,7 @@ async fn listener_writes_to_the_data_source_that_it_names(variant: Variant, kind
     let other = ServiceDatabase::create(kind).await;
     deployment.environment.push(("DRIVER_OTHER_DATABASE", other.name.clone()));
     for database in [&deployment.database, &other] {
-        // It creates the tables.
+        // The checker runs only to create the tables.
         deployment.checker_of(database).start().unwrap();
     }
     let service = deployment.driver(variant).await;

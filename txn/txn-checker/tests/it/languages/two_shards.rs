@@ -30,7 +30,7 @@ async fn each_message_stays_in_its_shard(variant: Variant, kind: DatabaseKind) {
     let second = ServiceDatabase::create(kind).await;
     let shards = [&deployment.database, &second];
     for shard in shards {
-        // It creates the tables.
+        // The checker runs only to create the tables.
         deployment.checker_of(shard).start().unwrap();
     }
     let mut checker = deployment.checker_of_shards(&shards);

@@ -106,7 +106,7 @@ fn add_timers(
     let config = &broker.settings.config;
     let store = &broker.log.store;
     let now = broker.clock.now();
-    // The timers that a drain has moved stay in the wheel until they are due.
+    // Timers that a drain has moved to another broker stay in the local wheel until due, but must not be listed.
     let moved_from = broker.timer_export().and_then(|export| export.moved_from(store));
     due.late_seconds = timers.behind(now).late.as_secs();
     let range = |(within, messages): (Duration, u64)| DueTimeBucket {

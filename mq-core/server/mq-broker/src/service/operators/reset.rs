@@ -71,11 +71,12 @@ fn apply(
     mut targets: ResetOffsetsByQueue,
 ) -> CompletionResult<ResetOffsetBody> {
     let is_server_side = broker.settings.live().server_side_reset;
-    // A client-side reset needs members, and only goes back unless it is forced.
+    // A client-side reset moves offsets forward only if it is forced and the group has connected consumers.
     let may_skip = is_server_side
         || header.is_force == Some(true) && broker.peers.clients.consumer(&header.group, |_| ()).is_some();
     let is_skip = may_skip && header.timestamp.0 < 0 && single_queue(header).is_none();
-    // This comes first, so that it drops no pop from the new offsets. A full disk must not prevent the move.
+    // Skipping the backlog also discards in-flight pops and retries. That happens before the offsets move, or it could
+    // discard a message popped at the new offsets. An error, such as a full disk, is reported after the move.
     let skipped = if is_skip { skip_pop_retries(broker, &header.group, &header.topic) } else { Ok(()) };
     if is_server_side {
         broker.redirect(&header.group, &header.topic, &targets)?;
@@ -112,7 +113,8 @@ fn finish(
     ready(as_body(&broker.settings.config, &header.topic, targets))
 }
 
-/// Drops the part of a pop group's backlog that lies before its offsets.
+/// Discards a group's unordered in-flight pops and its pending retries. Moving its offsets in `topic` would not skip
+/// those messages, because the offsets are already past them.
 fn skip_pop_retries(broker: &Broker, group: &str, topic: &str) -> Result<(), BrokerError> {
     broker.discard_unordered_pops(group, topic)?;
     for retries in broker.pop_retry_topics(group, topic) {
@@ -124,7 +126,8 @@ fn skip_pop_retries(broker: &Broker, group: &str, topic: &str) -> Result<(), Bro
     Ok(())
 }
 
-/// Moves a lite group. Returns the sum of its new offsets as that of queue 0, as its progress shows it.
+/// Resets a group's positions in its lite topics. Returns the sum of the new offsets as the offset of queue 0, which is
+/// how the group's progress is reported, too.
 fn reset_lite_topics(
     broker: &Broker,
     header: &ResetOffset,

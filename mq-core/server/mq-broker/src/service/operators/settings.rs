@@ -16,7 +16,7 @@ pub struct BrokerSettingsSnapshot {
     /// Changed settings have their new values, even if they wait for a restart.
     pub values: BTreeMap<&'static str, String>,
     pub version: DataVersion,
-    /// The JSON of what slaves copy.
+    /// The settings that slaves copy from their master, as JSON.
     pub replicated: String,
 }
 

@@ -79,7 +79,7 @@ impl Service {
                 |error| BrokerError::new(ErrorKind::Internal, format!("checkback/audit.jsonl cannot be read: {error}"));
             let lines = broker.metadata.audit.tail().map_err(unreadable)?;
             let newest = lines.iter().rev().filter_map(|line| serde_json::from_str::<AuditLine>(line).ok());
-            let redact = |line: AuditLine| AuditLine { change: line.change.filter(|_| may_read_users), ..line };
+            let redact = |line: AuditLine| if may_read_users { line } else { AuditLine { change: None, ..line } };
             ready(newest.take(MAX_AUDIT_LINES).map(redact).collect::<Vec<AuditLine>>())
         })
     }

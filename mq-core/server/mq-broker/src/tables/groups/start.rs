@@ -90,7 +90,7 @@ pub(crate) fn altered(
 ) -> Result<Attributes, GroupAttributeError> {
     let mut altered = held.clone();
     for (signed, value) in changes {
-        // A tool has read the group and writes it back.
+        // Tools that read a group and write it back send its unchanged attributes without `+` or `-`.
         if held.get(signed) == Some(value) {
             continue;
         }

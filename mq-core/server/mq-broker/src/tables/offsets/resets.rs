@@ -40,7 +40,8 @@ impl PendingReset {
     /// redirected consumer has chosen another one. A consumer whose response was lost repeats its old offset.
     pub(super) fn is_completed_by(&self, puller: ConsumerConnectionId, offset: i64, has_pulled: bool) -> bool {
         if has_pulled && self.state == ResetState::Pending {
-            // It may have read up to the new offset by itself, and still hold the messages that are to be skipped.
+            // This consumer was never redirected. It may have reached the new offset by ordinary pulls, and still
+            // buffer the messages that the reset should skip.
             return false;
         }
         let has_moved =

@@ -51,7 +51,7 @@ async fn name_that_was_away_applies_deletions_once_before_it_serves() {
     assert_eq!(saved_names(group.machines[master].env.directory.path()), "");
     call_ok(&mut group.connect(master).await, SendBuilder::to("T").body("new").command()).await;
 
-    // The entry still has its deletion when it changes again.
+    // The catalog entry still records the earlier deletion. Writing it again must not delete the new message.
     write(&group, topic).await;
     let [successor, _] = others(group.in_sync(3).await);
     group.transfer(successor).await;

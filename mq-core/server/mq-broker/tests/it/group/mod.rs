@@ -146,7 +146,7 @@ impl Group {
     pub(crate) fn power_on(&mut self, machine: usize) {
         let ReplicaMachine { config, disk, stall, clock, ports, process, .. } = &mut self.machines[machine];
         let disk = StalledDisk { files: disk.clone(), stall: stall.clone() };
-        // A start of `mq` does the same.
+        // Apply the settings that were changed at run time, as `mq` does when it starts.
         let mut config = config.clone();
         config.apply_changed().unwrap();
         let options = NodeOptions { config, backend: Some(Arc::new(disk)), clock: clock.clone() };

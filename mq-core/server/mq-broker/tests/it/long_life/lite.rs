@@ -121,7 +121,7 @@ impl ShardUnderTest {
         term: MasterIncarnation,
     ) -> Result<(), BrokerError> {
         let abandons = action == LiteAction::Abandon;
-        // This stays if a call fails.
+        // Set in advance, because a failed call returns early and leaves its message unsettled.
         self.lite.is_blocked = true;
         for (position, mut message) in messages.into_iter().enumerate().skip(usize::from(abandons)) {
             let number = number_of(&message);

@@ -24,7 +24,8 @@ const RANDOM_STEPS_WITH_TIER: usize = 40;
 const FAULTS_IN_TURN: usize = 4;
 /// A lite message is received within about so many steps, so that most have not expired by then.
 const MAX_LITE_DISTANCE: usize = 8;
-/// Every life begins so, because random steps rarely restart the master while a lite topic is acknowledged out of order.
+/// Every plan begins with these steps, because random ones rarely restart the master while a lite topic is acknowledged
+/// out of order.
 const FIRST_STEPS: [PlanStep; 5] = [
     PlanStep::SendLite(LITE_TOPICS[0]),
     PlanStep::ReceiveLite(LiteAction::Abandon),

@@ -37,7 +37,8 @@ fn common_settings() -> String {
     )
 }
 
-/// Returns what a machine sets after [`common_settings`]. Machine 0 is the first master, so the model has its retention.
+/// Returns a machine's overrides of [`common_settings`]. The model expects the retention of machine 0, the first
+/// master.
 fn own_settings(machine: usize) -> &'static str {
     match machine {
         0 => "",

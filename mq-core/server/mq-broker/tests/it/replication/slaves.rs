@@ -305,7 +305,7 @@ async fn slave_sends_a_group_with_a_rate_to_the_master() {
     let master = master(&master_env, SYNC).await;
     let mut producer = master.connect().await;
     producer.send(SendBuilder::to("T")).await;
-    // The attempts of this test cannot use up such a rate.
+    // The rate limit is too high to be reached, so the slave withholds the message only because a limit is set.
     throttle::change(&mut producer, "+consume.rate", "1000000000").await;
     let slave = slave(&slave_env, &master, "").await;
     let mut client = slave.connect().await;

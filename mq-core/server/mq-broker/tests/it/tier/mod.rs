@@ -28,7 +28,7 @@ pub(crate) const SMALL_FILES: &str = "mappedFileSizeCommitLog=65536\ntieredStore
 /// `tieredStoreGroupCommitTimeout` of [`SMALL_FILES`].
 pub(crate) const TAIL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// With these, only a lack of room removes a file.
+/// Settings under which a local log file is only removed when disk space runs low.
 pub(crate) const SMALL_DISK: &str = "tieredStoreLocalReservedTime=600\ncleanResourceInterval=10\nminFreeDiskBytes=262144\n\
     messageIndexEnable=false\nmappedFileSizeConsumeQueue=4000\nmappedFileSizeTimerLog=65536\n";
 
@@ -53,7 +53,7 @@ impl TierEnv {
         Self { env: BrokerEnv::on(Arc::new(disk.clone())), bucket: FaultyStore::new() }
     }
 
-    /// Leaves the disk 1.5 MiB, and sends twice as much. A send is repeated while it is ahead of the upload.
+    /// Limits the free disk space to 1.5 MiB, and sends 3 MiB. A rejected send is retried until uploads have made room.
     pub(crate) async fn send_more_than_fits(&self, disk: &CrashBackend, client: &mut Client) {
         disk.set_capacity(disk.usage().unwrap().used_bytes + (1536 << 10));
         let send = SendBuilder::to("Fill").body(vec![7; 8 << 10]).command();

@@ -182,7 +182,8 @@ async fn reads_fail_without_moving_an_offset_while_the_bucket_is_down() {
     assert_eq!(outcomes(&mut client, &places).await, expected);
 }
 
-/// That client takes every error code for "no offset", and would start at the end. It asks again if the field is missing.
+/// The Java 4 client takes every error code for "no offset", and would start at the queue's end. It retries after a
+/// successful response without an offset.
 #[tokio::test]
 async fn java_4_gets_neither_an_offset_nor_an_error_code_while_the_bucket_is_down() {
     let (tier, broker, ..) = archived().await;

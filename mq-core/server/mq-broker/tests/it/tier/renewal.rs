@@ -1,4 +1,5 @@
-//! Tests that nothing which waits keeps an archived file, and that it is still finished once.
+//! Tests that a waiting message, such as a delayed one, does not keep its archived log file on the local disk, and is
+//! still processed exactly once.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::harness::{PullBuilder, SendBuilder, TestBroker, end, end_at, pulled};
 use crate::pop::{member, pop, popped};
 use crate::retention::{HOUR, clean};
 
-/// Removes the local files twice, so that a copy is copied again. Then it kills the broker and starts it.
+/// Removes the local log files, then kills and restarts the broker. A removal copies waiting messages to the end of the
+/// log. It runs twice, so that those copies are copied, too.
 async fn remove_files_and_restart(tier: &TierEnv, broker: TestBroker) -> TestBroker {
     for _ in 0..2 {
         tier.env.clock.advance(Duration::from_secs(10));

@@ -13,11 +13,12 @@ use super::service::{ERROR_BACKOFF, ROLLBACK_SHARE, random_account};
 pub(super) const VARIANTS: [Variant; 3] = [SPRING_JDBC, GO_GORM, PYTHON_SQLALCHEMY];
 const MAX_ENTRIES: usize = 3;
 
-/// A driver, and the thread that sends it one booking after the other. Its entries have its language as their method.
+/// A writer process, and the thread that sends it one booking after the other. The `method` of its ledger entries is
+/// the writer's language.
 pub(super) struct DriverWriter {
     pub(super) variant: Variant,
     stop: CancellationToken,
-    /// It returns the killed process, which prints its output if a failed test drops it.
+    /// The thread returns the killed process, which prints its output if a failed test drops it.
     thread: Option<JoinHandle<Result<ServiceProcess>>>,
 }
 
@@ -52,7 +53,7 @@ impl Drop for DriverWriter {
 
 async fn write_bookings(service: &mut ServiceProcess, method: &str) {
     loop {
-        // Faults cause errors. Only the rows say what was committed.
+        // Errors are expected under injected faults. The test learns from the database what was committed.
         if service.run(&random_booking(method, random_account), &random::<i64>().to_string()).await != "done" {
             tokio::time::sleep(ERROR_BACKOFF).await;
         }

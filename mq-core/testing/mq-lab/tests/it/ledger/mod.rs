@@ -141,7 +141,8 @@ fn final_differences(deployment: &Deployment) -> Result<[DifferenceCounts; 2]> {
     Ok(differences)
 }
 
-/// Writers ignore errors, so a method or a route that never works would leave no difference.
+/// Asserts that the run has used every publishing method and route. Writers ignore errors, so one that always fails
+/// would go unnoticed in the comparison.
 fn assert_coverage(deployment: &Deployment) -> Result<()> {
     for method in PublishMethod::ALL {
         let entries = deployment.database.entries_by(method)?;

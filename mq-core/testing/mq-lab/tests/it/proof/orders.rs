@@ -159,7 +159,8 @@ impl TransactionScenario {
         if published.is_ok() {
             insert(&mut tx, order).await?;
         } else {
-            // A caller that has cancelled `publish_in` can still commit. Without this row, this one can, too.
+            // Deleting this row lets the transaction commit after the failed publish. That simulates a caller that
+            // cancels `publish_in` and then commits.
             let _ = execute(&mut tx, "DELETE FROM checkback_failed_publish").await;
         }
         if self == Self::CallerRollsBack {

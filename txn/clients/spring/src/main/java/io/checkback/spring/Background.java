@@ -36,7 +36,7 @@ final class Background {
         };
     }
 
-    /** Returns false if the task throws or is late. A late task continues. */
+    /** Runs the task in the background. Returns false if it throws or times out. A timeout does not cancel it. */
     static boolean succeedsWithin(long timeoutMs, Runnable task) {
         try {
             WORKERS.submit(task).get(timeoutMs, TimeUnit.MILLISECONDS);
@@ -49,7 +49,7 @@ final class Background {
         }
     }
 
-    /** An interrupt counts as the end. */
+    /** Waits for the latch. Returns true if it opens within the timeout, or if this thread is interrupted. */
     static boolean endsWithin(CountDownLatch end, long timeoutMs) {
         try {
             return end.await(timeoutMs, TimeUnit.MILLISECONDS);

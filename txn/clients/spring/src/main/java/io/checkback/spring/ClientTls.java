@@ -28,7 +28,7 @@ import org.springframework.util.Assert;
 final class ClientTls extends JdkSslContext {
     private static final Log LOG = LogFactory.getLog(ClientTls.class);
 
-    /** Creates all engines. The superclass only provides the type that the client expects. */
+    /** The context that creates all SSL engines. This class extends JdkSslContext only to fit the client's field. */
     private final JdkSslContext verifying;
 
     private ClientTls(JdkSslContext verifying) {
@@ -60,7 +60,10 @@ final class ClientTls extends JdkSslContext {
         new DirectFieldAccessor(instance.getMQClientAPIImpl().getRemotingClient()).setPropertyValue("sslContext", this);
     }
 
-    /** The client asks for a handler without naming the peer. So this one replaces itself when the channel connects. */
+    /**
+     * Returns a placeholder that replaces itself with a verifying handler when the channel connects. Verification needs
+     * the peer's host name, which the client does not pass here.
+     */
     @Override
     protected SslHandler newHandler(ByteBufAllocator allocator, boolean startTls) {
         return new SslHandler(verifying.newEngine(allocator)) {

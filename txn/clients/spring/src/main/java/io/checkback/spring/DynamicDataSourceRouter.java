@@ -11,9 +11,9 @@ import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.util.Assert;
 
-/** The only class that needs baomidou's dynamic-datasource, which may be absent. */
+/** Routes to a shard of baomidou's dynamic-datasource. That library is optional, so no other class may import it. */
 record DynamicDataSourceRouter(DynamicRoutingDataSource dataSource) implements ShardRouter {
-    /** Returns null for any other DataSource. */
+    /** Returns a router if the DataSource is or wraps a DynamicRoutingDataSource, and otherwise null. */
     static DynamicDataSourceRouter find(DataSource dataSource) {
         if (dataSource instanceof DelegatingDataSource wrapper) {
             return find(wrapper.getTargetDataSource());
@@ -21,7 +21,10 @@ record DynamicDataSourceRouter(DynamicRoutingDataSource dataSource) implements S
         return dataSource instanceof DynamicRoutingDataSource routing ? new DynamicDataSourceRouter(routing) : null;
     }
 
-    /** Returns the name in a listener's {@code @DS}, or null. The library's own advice runs after the inbox has begun. */
+    /**
+     * Returns the data source in a listener's {@code @DS}, or null. The starter must apply the annotation itself,
+     * because dynamic-datasource would do so only after the inbox's transaction has begun.
+     */
     static String declaredShard(Class<?> type, Method method, DataSource dataSource) {
         Assert.state(annotation(type, method, DSTransactional.class) == null,
                 "an @InboxListener changes one database: remove @DSTransactional from " + method);
@@ -51,7 +54,10 @@ record DynamicDataSourceRouter(DynamicRoutingDataSource dataSource) implements S
         return new RoutingKey(DynamicDataSourceContextHolder::peek, dataSource::determineDataSource);
     }
 
-    /** The library takes the primary for an unknown name, and alternates between the members of a group. */
+    /**
+     * Rejects a name that does not select exactly one database. dynamic-datasource would fall back to the primary for
+     * an unknown name, and would balance between the members of a group.
+     */
     private void requireOneDatabase(String name) {
         var group = dataSource.getGroupDataSources().get(name);
         Assert.state(group == null ? dataSource.getDataSources().containsKey(name) : group.size() == 1,

@@ -9,9 +9,9 @@ import java.util.Set;
 import org.apache.rocketmq.common.message.Message;
 import org.springframework.beans.factory.BeanFactory;
 
-/** The only class that needs Micrometer Tracing, which may be absent. */
+/** Propagates traces with Micrometer Tracing. That library is optional, so its use is kept in this class. */
 record MicrometerPropagation(Tracer tracer, Propagator propagator) implements TracePropagation {
-    /** Baggage stays out: a caller controls its size, and could make the publish fail. */
+    /** The propagated fields. Baggage is omitted, because a remote caller could make it too large to publish. */
     private static final Set<String> FIELDS = Set.of(TRACEPARENT, "tracestate");
 
     static TracePropagation find(BeanFactory beans) {

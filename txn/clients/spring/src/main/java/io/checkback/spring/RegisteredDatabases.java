@@ -10,7 +10,7 @@ import org.springframework.jdbc.core.JdbcTemplate;
 
 /** The hexadecimal ids of the databases in which a checker has registered a group. This class is thread-safe. */
 final class RegisteredDatabases {
-    /** A further database still works, but costs one more query for each message. */
+    /** Limits the cached ids. A database beyond the limit still works, but costs one more query for each message. */
     private static final int MAX_IDS = 4096;
     private static final String SELECT_ID = Inbox.ON_PRIMARY + "SELECT d.id FROM checkback_database d";
     private static final String SELECT_REGISTRATION = SELECT_ID + ", checkback_cleaned c WHERE c.producer_group = ?";

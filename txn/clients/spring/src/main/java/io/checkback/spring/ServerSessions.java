@@ -16,7 +16,7 @@ import org.springframework.dao.DataAccessException;
  */
 final class ServerSessions {
     private static final Log LOG = LogFactory.getLog(ServerSessions.class);
-    /** The most lost sessions that wait to be ended. Pools are much smaller. */
+    /** Limits the lost sessions that wait to be killed. It is far above the size of a usual connection pool. */
     private static final int MAX_LOST = 1024;
     private static final String POSTGRESQL_LABEL = Inbox.ON_PRIMARY + "SELECT 1 FROM pg_advisory_xact_lock(?)";
     private static final String POSTGRESQL_HOLDER =
@@ -31,7 +31,7 @@ final class ServerSessions {
     private static final String MYSQL_WORKING = "SELECT 1 FROM information_schema.processlist"
             + " WHERE id = IS_USED_LOCK(?) AND (command <> 'Sleep' OR time < 4)";
 
-    /** The shard is null if the DataSource chose the database. */
+    /** Identifies a session by the number of the lock that it holds. The shard is null if the DataSource chose it. */
     record Label(String shard, long number) {}
 
     private final Database database;
@@ -42,7 +42,10 @@ final class ServerSessions {
         this.database = database;
     }
 
-    /** Labels the current transaction's session. Throws once if the server rejects that, and then returns null. */
+    /**
+     * Labels the current transaction's session with a lock. If the server does not support or allow that lock, the
+     * first call throws, and later calls return null.
+     */
     Label label(String shard) {
         if (!isSupported) {
             return null;

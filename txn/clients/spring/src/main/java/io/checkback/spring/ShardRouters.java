@@ -14,7 +14,7 @@ final class ShardRouters {
 
     private ShardRouters() {}
 
-    /** Returns null for any other DataSource. */
+    /** Returns the router for a DataSource of ShardingSphere or dynamic-datasource, and otherwise null. */
     static ShardRouter builtIn(DataSource dataSource) {
         if (isShardingSphere(dataSource)) {
             return new ShardingSphereRouter();

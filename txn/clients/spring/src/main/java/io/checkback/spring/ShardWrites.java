@@ -32,7 +32,8 @@ final class ShardWrites implements TransactionSynchronization {
     private JdbcTemplate pinned;
 
     static ShardWrites of(ConnectionContext connection) {
-        // ShardingSphere-JDBC has no callback for the end of a transaction. It resets this time then, and never reads it.
+        // ShardingSphere-JDBC has no callback for the end of a transaction, but it resets beginMills then, and never
+        // reads it. So zero means a new transaction, and the writes of the previous one are forgotten.
         var transaction = connection.getTransactionContext();
         if (transaction.getBeginMills() == 0) {
             transaction.setBeginMills(System.currentTimeMillis());

@@ -31,7 +31,7 @@ final class ShardingSphere {
         this.dataSource = dataSource;
     }
 
-    /** Returns null for any other connection, and rejects a set-up that is not safe. */
+    /** Wraps a connection of ShardingSphere, or returns null for any other. Throws if its configuration is unsafe. */
     static ShardingSphere of(Connection connection, DataSource dataSource) throws SQLException {
         if (!connection.isWrapperFor(ShardingSphereConnection.class)) {
             return null;
@@ -47,7 +47,7 @@ final class ShardingSphere {
         return new ShardingSphere(logical, dataSource);
     }
 
-    /** A logical connection still runs statements and commits after its close, unless a pool wraps it. */
+    /** Makes a later commit fail. Unless a pool wraps it, a closed logical connection would still run and commit. */
     static void preventCommitAfterClose(Connection closed) throws SQLException {
         if (closed instanceof ShardingSphereConnection logical) {
             var connections = logical.getDatabaseConnectionManager();

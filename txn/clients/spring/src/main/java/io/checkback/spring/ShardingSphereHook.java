@@ -23,9 +23,9 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * the statement's thread. Applications do not use it.
  */
 public final class ShardingSphereHook implements SQLRewriteContextDecorator<SingleRule>, SQLAuditor<SingleRule> {
-    /** The extension points change even between patch releases. */
+    /** The only supported version of ShardingSphere, whose extension points change even between patch releases. */
     static final String VERSION = "5.5.2";
-    /** ShardingSphere rejects two services with the same order. */
+    /** An arbitrary, unusual number, because ShardingSphere rejects two services with the same order. */
     private static final int ORDER = 735_552;
 
     @Override
@@ -35,7 +35,7 @@ public final class ShardingSphereHook implements SQLRewriteContextDecorator<Sing
         }
     }
 
-    /** A statement with the hint SKIP_SQL_REWRITE does not reach {@link #decorate}. */
+    /** Reports the writes with the hint SKIP_SQL_REWRITE, which do not reach {@link #decorate}. */
     @Override
     public void audit(QueryContext query, RuleMetaData rules, ShardingSphereDatabase database, SingleRule rule) {
         var hints = query.getHintValueContext();
@@ -50,7 +50,10 @@ public final class ShardingSphereHook implements SQLRewriteContextDecorator<Sing
         return ORDER;
     }
 
-    /** Every logical database has a SingleRule. Null matches no rule, so another version never calls this class. */
+    /**
+     * Attaches the hook to SingleRule, which every logical database has. On an unsupported version of ShardingSphere it
+     * returns null, which matches no rule and so disables the hook.
+     */
     @Override
     public Class<SingleRule> getTypeClass() {
         return VERSION.equals(SQLRewriteContext.class.getPackage().getImplementationVersion()) ? SingleRule.class : null;

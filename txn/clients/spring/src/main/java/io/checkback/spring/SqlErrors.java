@@ -8,7 +8,7 @@ import java.util.stream.Stream;
 
 /** Classifies a failure by the SQL errors among its causes, because each framework wraps them differently. */
 final class SqlErrors {
-    /** Causes may form a cycle. */
+    /** Limits the walk through an exception's causes, which may form a cycle. */
     private static final int MAX_CAUSES = 32;
 
     private SqlErrors() {}
@@ -22,7 +22,7 @@ final class SqlErrors {
         return hasState(failure, "25006") || hasMySqlCode(failure, Set.of(1290, 1836));
     }
 
-    /** A server that has too many connections (08004) is reachable. */
+    /** Recognises a connection error, except for "too many connections" (08004), which a reachable server sends. */
     static boolean isUnreachable(Throwable failure) {
         return hasState(failure, "08") && !hasState(failure, "08004");
     }
