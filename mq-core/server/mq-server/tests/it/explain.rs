@@ -194,8 +194,10 @@ fn resent_dead_letter_reaches_only_its_group() {
         dead_letters[0]["newest"].is_string() && dead_letters[0]["newest"] == dead_letters[0]["oldest"],
         "{dead_letters}"
     );
-    assert_eq!(admin_json(&["broker", "health"])[0]["dead_letters"], 1);
-    let blocks_drain = || admin_json(&["broker", "drain", "broker-a", "--status"]).to_string().contains("deadLetters");
+    let health = admin_json(&["broker", "health"]);
+    assert_eq!(health[0]["dead_letters"], 1);
+    let broker = health[0]["broker"].as_str().expect("a broker name");
+    let blocks_drain = || admin_json(&["broker", "drain", broker, "--status"]).to_string().contains("deadLetters");
     assert!(blocks_drain());
     succeeds.store(true, Ordering::Relaxed);
     let words: Vec<&str> = command.chain(["--namesrv", &names]).collect();
