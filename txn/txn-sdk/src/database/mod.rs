@@ -387,7 +387,7 @@ pub enum DatabaseError {
     #[error("the database did not report its replication status: {0}")]
     ReplicationStatus(Arc<DatabaseError>),
     /// SQLite stayed in this journal mode, and the SDK needs WAL.
-    #[error("the journal mode is {0}, and could not be set to WAL")]
+    #[error("SQLite cannot change its journal mode from {0} to WAL: keep the database in a file on a local disk")]
     NotWal(String),
     /// The table `checkback_database` has no valid row, although the SDK has written one.
     #[error(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mq_admin::GroupRateStatus;
+use mq_broker::FlushDiskType;
 
 use super::CheckResult;
 use super::facts::{ClusterHealthFacts, PortProbe, PortState, StoreDirectoryStatus, SystemFacts};
@@ -34,6 +35,7 @@ const MAX_LAG_WARNINGS: usize = 10;
 
 pub(super) fn all(facts: &SystemFacts) -> Vec<CheckResult> {
     let mut findings = vec![settings(facts), store(facts), space(facts), file_system(facts), sync(facts), clock(facts)];
+    findings.extend(durability(facts));
     findings.extend(facts.ports.iter().map(port));
     findings.extend([open_files(facts), map_count(facts), overcommit(facts), swappiness(facts), memory(facts)]);
     if let Some(ClusterHealthFacts {
@@ -64,6 +66,20 @@ fn settings(facts: &SystemFacts) -> CheckResult {
             CheckResult::fail("settings", error.to_string(), fix)
         }
     }
+}
+
+/// Warns of the settings that can lose messages. Both are Apache's defaults, so a copied `broker.conf` often has them.
+fn durability(facts: &SystemFacts) -> Vec<CheckResult> {
+    let mut warnings = Vec::new();
+    if facts.flush_disk_type == FlushDiskType::Async {
+        let found = "a power cut can lose acknowledged sends";
+        warnings.push(CheckResult::warn("durability", found, "set flushDiskType=SYNC_FLUSH"));
+    }
+    if facts.clean_forcibly {
+        let found = "the broker deletes unread messages when the disk fills up";
+        warnings.push(CheckResult::warn("durability", found, "set cleanFileForciblyEnable=false"));
+    }
+    warnings
 }
 
 fn store(facts: &SystemFacts) -> CheckResult {
@@ -336,6 +352,8 @@ mod tests {
         };
         SystemFacts {
             settings: Ok(()),
+            flush_disk_type: FlushDiskType::Sync,
+            clean_forcibly: false,
             store_root: PathBuf::from("store"),
             segment_bytes: GIB,
             store: StoreDirectoryStatus::Free,
@@ -376,7 +394,9 @@ mod tests {
     #[test]
     fn each_fault_yields_one_finding_with_its_fix() {
         type InjectFault = fn(&mut SystemFacts);
-        let table: [(InjectFault, CheckStatus, &str, &str); 25] = [
+        let table: [(InjectFault, CheckStatus, &str, &str); 27] = [
+            (|facts| facts.flush_disk_type = FlushDiskType::Async, CheckStatus::Warn, "durability", "SYNC_FLUSH"),
+            (|facts| facts.clean_forcibly = true, CheckStatus::Warn, "durability", "cleanFileForciblyEnable"),
             (|facts| facts.settings = Err(config_error()), CheckStatus::Fail, "settings", "broker.conf"),
             (
                 |facts| facts.ports[1].state = PortState::BindFailed("no".into()),

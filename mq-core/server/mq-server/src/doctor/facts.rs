@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::Context;
 use mq_admin::{Admin, GroupRateStatus, RuntimeStats};
 use mq_auth::AuthenticationMode;
-use mq_broker::{BrokerConfig, ConfigError, Host};
+use mq_broker::{BrokerConfig, ConfigError, FlushDiskType, Host};
 use mq_client::ClientOptions;
 use mq_store::{Backend, FileBackend};
 use rustix::process::{Resource, getrlimit};
@@ -82,6 +82,8 @@ pub(super) struct ClusterHealthFacts {
 pub(super) struct SystemFacts {
     /// The error with which a broker would reject these settings.
     pub(super) settings: Result<(), ConfigError>,
+    pub(super) flush_disk_type: FlushDiskType,
+    pub(super) clean_forcibly: bool,
     pub(super) store_root: PathBuf,
     pub(super) segment_bytes: u64,
     pub(super) store: StoreDirectoryStatus,
@@ -129,6 +131,8 @@ impl SystemFacts {
         }
         Self {
             settings: config.check(disk.as_ref().map_or(u64::MAX, |disk| disk.total_bytes)),
+            flush_disk_type: config.flush_disk_type,
+            clean_forcibly: config.live.clean_forcibly,
             segment_bytes: segment_bytes(&store_root).unwrap_or(config.commit_log_segment_bytes),
             store: store_state(&store_root),
             segments: fs::read_dir(store_root.join("commitlog")).map_or(0, Iterator::count),

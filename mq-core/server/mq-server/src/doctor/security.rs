@@ -55,7 +55,7 @@ fn modes(config: &BrokerConfig) -> CheckResult {
         (AuthenticationMode::Disabled, _) => CheckResult::warn(
             "security",
             found,
-            "whoever reaches a port has all rights: run `mq user add admin --super`, and start without --insecure",
+            "run `mq user add admin --super`; without users the broker needs --insecure, which gives everybody all rights",
         ),
         _ => CheckResult::warn(
             "security",
