@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use mq_client::{ClientError, Message, Producer, ReceivedMessage, SendError, property};
+use mq_client::{ClientError, Message, Producer, ReceivedMessage, SendError, SendReceipt, property};
 use mq_protocol::fingerprint::MessageContentHash;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::pop::PopTopicKind;
@@ -148,10 +148,28 @@ async fn send_copies(
 ) -> Result<Vec<ResentDeadLetter>, ResendError> {
     let mut resent = Vec::new();
     for dead_letter in dead_letters {
-        let receipt = producer.send(copy(group, &dead_letter)?).await?;
+        let receipt = send_copy(producer, group, &dead_letter).await?;
         resent.push(ResentDeadLetter { dead_letter, offset_message_id: receipt.offset_message_id });
     }
     Ok(resent)
+}
+
+/// Prefers the dead letter's own broker. The copy is the only record of the resend, so if another broker stored it and
+/// was then removed, `mq explain` would advise a second resend.
+async fn send_copy(
+    producer: &Producer,
+    group: &str,
+    dead_letter: &ReceivedMessage,
+) -> Result<SendReceipt, ResendError> {
+    let copy = copy(group, dead_letter)?;
+    let queues = producer.queues(&topic::retry_topic(group)).await.unwrap_or_default();
+    if let Some(queue) = queues.iter().find(|queue| queue.broker_name == dead_letter.queue.broker_name)
+        && let Ok(receipt) = producer.send_to_queue(copy.clone(), queue).await
+    {
+        return Ok(receipt);
+    }
+    // Another broker may accept it, for example if the first has a full disk. This also reports a missing route.
+    Ok(producer.send(copy).await?)
 }
 
 fn copy(group: &str, dead_letter: &ReceivedMessage) -> Result<Message, ResendError> {

@@ -6,5 +6,6 @@ mod catalog;
 mod comparisons;
 mod placements;
 mod replica_groups;
+mod resend;
 mod resets;
 mod throttle;
