@@ -36,8 +36,8 @@ pub(super) async fn table(admin: &Admin, broker: Option<&str>) -> Result<OutputT
 
 fn summary_lines(due: &ScheduledMessageSummary) -> impl Iterator<Item = String> {
     let ranges = due.ranges.iter().filter(|range| range.messages > 0).map(|range| match range.within_seconds {
-        Some(seconds) => format!("timers due within {seconds} s: {}", range.messages),
-        None => format!("timers due later: {}", range.messages),
+        Some(seconds) => format!("timers to deliver or roll within {seconds} s: {}", range.messages),
+        None => format!("timers to deliver or roll later: {}", range.messages),
     });
     let topics = due.topics.iter().map(|topic| format!("timers for {}: {}", topic.topic, topic.messages));
     let levels = due.levels.iter().filter(|level| level.messages > 0);
