@@ -163,12 +163,14 @@ async fn send_copy(
 ) -> Result<SendReceipt, ResendError> {
     let copy = copy(group, dead_letter)?;
     let queues = producer.queues(&topic::retry_topic(group)).await.unwrap_or_default();
-    if let Some(queue) = queues.iter().find(|queue| queue.broker_name == dead_letter.queue.broker_name)
-        && let Ok(receipt) = producer.send_to_queue(copy.clone(), queue).await
-    {
-        return Ok(receipt);
+    if let Some(queue) = queues.iter().find(|queue| queue.broker_name == dead_letter.queue.broker_name) {
+        match producer.send_to_queue(copy.clone(), queue).await {
+            // Another broker may accept it, for example if this one has a full disk.
+            Err(error) if !error.may_be_stored() => {}
+            result => return Ok(result?),
+        }
     }
-    // Another broker may accept it, for example if the first has a full disk. This also reports a missing route.
+    // If the route could not be read above, this reports why.
     Ok(producer.send(copy).await?)
 }
 
