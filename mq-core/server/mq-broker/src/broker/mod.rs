@@ -46,7 +46,7 @@ use tracing::{info, warn};
 use txn_coordinator::Coordinator;
 
 pub(crate) use self::readiness::STORE_IS_CLOSED;
-use crate::config::{BrokerConfig, BrokerRole, ConfigError, FlushDiskType};
+use crate::config::{BrokerConfig, ConfigError};
 use crate::control::{ControlRecorder, TopicDeletionTracker};
 use crate::delivery::delayed_retries::DelayedRetries;
 use crate::delivery::lite::LiteParents;
@@ -391,10 +391,7 @@ fn open_store(
     mut config: BrokerConfig,
     clock: Arc<dyn Clock>,
 ) -> Result<(Store, RoleState, BrokerConfig), StartError> {
-    if config.replication.in_group || config.replication.role != BrokerRole::AsyncMaster {
-        // Only durable bytes are sent and acknowledged, so every response waits for these syncs.
-        config.flush_disk_type = FlushDiskType::Sync;
-    }
+    config.flush_disk_type = config.effective_flush_disk_type();
     // The older name of a pop retry topic may also be that of another user's group.
     config.pop.isolates_groups = config.security.authentication != AuthenticationMode::Disabled;
     config.pop.retry_topic_v2 |= config.pop.isolates_groups;

@@ -334,6 +334,15 @@ impl BrokerConfig {
     pub fn config_directory(&self) -> PathBuf {
         self.store_root.join("config")
     }
+
+    /// Returns the flush mode that the broker uses. Replicas send and acknowledge only synced bytes, so a slave, a
+    /// `SYNC_MASTER` and a member of a replica group ignore `ASYNC_FLUSH`.
+    pub fn effective_flush_disk_type(&self) -> FlushDiskType {
+        if self.replication.in_group || self.replication.role != BrokerRole::AsyncMaster {
+            return FlushDiskType::Sync;
+        }
+        self.flush_disk_type
+    }
 }
 
 #[cfg(test)]

@@ -131,7 +131,7 @@ impl SystemFacts {
         }
         Self {
             settings: config.check(disk.as_ref().map_or(u64::MAX, |disk| disk.total_bytes)),
-            flush_disk_type: config.flush_disk_type,
+            flush_disk_type: config.effective_flush_disk_type(),
             clean_forcibly: config.live.clean_forcibly,
             segment_bytes: segment_bytes(&store_root).unwrap_or(config.commit_log_segment_bytes),
             store: store_state(&store_root),

@@ -33,6 +33,27 @@ fn running_broker_is_detected_by_its_lock_and_ports() {
 }
 
 #[test]
+fn async_flush_is_reported_only_where_it_applies() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = directory.path().to_str().expect("a plain path");
+    for (role, warns) in [("brokerRole=ASYNC_MASTER", true), ("brokerRole=SYNC_MASTER", false)] {
+        let (_, output, _) = run_mq(&[
+            "doctor",
+            "--store",
+            store,
+            "--set",
+            "flushDiskType=ASYNC_FLUSH",
+            "--set",
+            role,
+            "--output",
+            "json",
+        ]);
+        assert!(output.contains("fdatasync"), "{output}");
+        assert_eq!(output.contains("set flushDiskType=SYNC_FLUSH"), warns, "{role}: {output}");
+    }
+}
+
+#[test]
 fn duplicate_broker_name_is_reported_by_brokers_name_server_and_doctor() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name).to_str().expect("a plain path").to_owned();

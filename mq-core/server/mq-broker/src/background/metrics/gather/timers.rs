@@ -29,7 +29,7 @@ fn progress(store: &Store, timers: &SharedTimerIndex, now: UnixMillis) -> [Metri
     let gauge = |name, help, value: u64| gauge_family(name, help).with(on_disk(), value);
     let mut snapshot = gauge_family(
         "rocketmq_timer_message_snapshot",
-        "Messages that are due within this time, in seconds, and not within the next shorter one",
+        "Messages to deliver or roll within this time, in seconds, and not within the next shorter one",
     );
     for (bound, count) in pending.iter().filter(|(bound, _)| **bound != Duration::MAX) {
         snapshot.push(with("timer_bound_s", &bound.as_secs().to_string()), *count);
