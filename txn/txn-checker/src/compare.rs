@@ -29,9 +29,10 @@ const MAX_TRANSACTIONS: usize = 5_000_000;
 const CLOCK_MARGIN: Duration = Duration::from_secs(600);
 /// The exit status of a complete comparison that found differences. A wrong command line has 2.
 const DIFFERENT: u8 = 3;
-/// A drain moves a timer without its half message, so the comparison misses it, and no consumer has it yet.
-const MOVED_TIMER_WARNING: &str = "A delayed message that a drain has moved is also listed as lost, but will still be \
-                                   delivered: run `mq explain KEY` first, and do not publish a message that it finds";
+/// [`timer_transactions`] misses a timer without its transaction's id, and no consumer has that message yet.
+const MOVED_TIMER_WARNING: &str = "A delayed message that a drain has moved will still be delivered. Those of the Rust, Go \
+                                   and Python libraries are listed as moved. For other publishers, run `mq explain KEY` \
+                                   first, and do not publish a message that it finds";
 
 #[derive(Args)]
 pub(crate) struct CompareArguments {
@@ -110,6 +111,13 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
         read.with_context(|| format!("nothing was compared, because {} cannot be read", master.name))?;
     }
     let lost: Vec<_> = markers.iter().filter(|marker| found.missing_parts.get(&marker.id) != Some(&0)).collect();
+    let mut timers = BTreeSet::new();
+    let has_removed_brokers = !removed.is_empty() || !ignore_removed.is_empty();
+    if has_removed_brokers && !lost.is_empty() {
+        let read = Box::pin(timer_transactions(&admin, markers, born.start)).await;
+        timers = read.context("nothing was compared, because the delayed messages cannot be read")?;
+    }
+    let (moved, lost): (Vec<_>, Vec<_>) = lost.into_iter().partition(|marker| timers.contains(&marker.id));
     let mut phantoms = published(&admin, &found.unmarked).await?;
     if !phantoms.is_empty() {
         // A running service may have committed since the first read.
@@ -120,6 +128,7 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     admin.client().close();
 
     print_rows("lost", &lost)?;
+    print_rows("moved", &moved)?;
     print_rows("phantom", &phantoms)?;
     ensure_complete(born.start, horizon, &found.expired, &removed)?;
     if !ignore_removed.is_empty() {
@@ -238,6 +247,30 @@ impl BrokerTransactions {
             self.unmarked.push(UnmarkedHalf { marker, master: master.clone(), offset: half.queue_offset });
         }
     }
+}
+
+/// Returns those transactions of `markers` for which a broker stores a timer. A drain moves a timer without its half
+/// message. The Rust SDK puts the transaction's id in a property, and the Go and Python libraries use it as message id.
+async fn timer_transactions(
+    admin: &Admin,
+    markers: &[CommittedMarker],
+    since: UnixMillis,
+) -> Result<BTreeSet<TransactionId>> {
+    let earliest = UnixMillis(since.0 - CLOCK_MARGIN.as_millis() as i64);
+    let mut ids = BTreeSet::new();
+    for (key, offsets) in admin.topic_stats(topic::TIMER).await?.offset_table {
+        let start = admin.offset_at(&key.0, earliest).await?.max(QueueOffset(offsets.min_offset));
+        let each = |timer: ReceivedMessage| {
+            if timer.queue_offset.0 >= offsets.max_offset {
+                return ControlFlow::Break(());
+            }
+            let id = timer.property(property::SDK_TRANSACTION).unwrap_or(&timer.message_id);
+            ids.extend(id.parse().ok().filter(|id| contains(markers, *id)));
+            ControlFlow::Continue(())
+        };
+        admin.scan(&key.0, start, &Filter::all(), u32::MAX, each).await?;
+    }
+    Ok(ids)
 }
 
 /// Parses `number/count`.

@@ -8,7 +8,8 @@ use jiff::{SignedDuration, Timestamp};
 use mq_admin::Admin;
 use mq_client::{ClientOptions, Producer, RawClient, TransactionCheck, property};
 use mq_protocol::codes::request;
-use mq_test_support::eventually;
+use mq_protocol::drain::{DrainOptions, DrainReport};
+use mq_test_support::{equal, eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions, create_topics};
 use sqlx::SqlitePool;
 use tempfile::TempDir;
@@ -177,4 +178,39 @@ async fn transactions_of_a_stopped_broker_name_are_not_called_lost() {
     comparison.expect(0, &[], "run `mq explain KEY` first");
     let comparison = database.compare_with(&first, GROUP, &["--nameserver", "127.0.0.1:1"]).await;
     comparison.expect(1, &[], "check --nameserver or NAMESRV_ADDR");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timers_that_a_drain_has_moved_are_not_called_lost() {
+    const DELAY: Duration = Duration::from_secs(3600);
+    let (successor, destroyed, database) = (cluster().await, cluster().await, ServiceDatabase::new().await);
+    let drained = Cluster::start_with(ClusterOptions::default(), None, |config| {
+        config.broker_name = "drained".into();
+        config.name_servers.push(successor.name_servers());
+        config.drain_route_refresh = Duration::ZERO;
+    });
+    let drained = drained.await.unwrap();
+    let admin = Admin::new(ClientOptions::new(successor.name_servers())).unwrap();
+    eventually("both brokers are registered", async || equal(admin.masters().await.unwrap().len(), 2)).await;
+    create_topics(&successor.name_servers(), &[TOPIC], 1).await.unwrap();
+
+    database.commit(&destroyed, paid("missing").delay_from_commit(DELAY)).await;
+    database.commit(&drained, paid("rust").delay_from_commit(DELAY)).await;
+    // A message of the Go or Python library has the transaction's id only as its message id.
+    let id = database.commit(&destroyed, paid("go")).await.to_string().replace('-', "").to_uppercase();
+    let producer = Producer::builder(drained.name_servers()).build().await.unwrap();
+    producer.send(paid("go").delay(DELAY).property(property::UNIQ_KEY, id)).await.unwrap();
+    producer.close().await;
+
+    eventually("the drain starts", async || Box::pin(admin.start_drain("drained", DrainOptions::default())).await)
+        .await;
+    eventually("the drain ends", async || {
+        matching(admin.drain_report("drained").await.unwrap(), DrainReport::is_drained)
+    })
+    .await;
+    eventually("the broker is removed", async || Box::pin(admin.remove_broker("drained")).await).await;
+    drained.stop().await.unwrap();
+    eventually("one broker remains", async || equal(admin.masters().await.unwrap().len(), 1)).await;
+    let rows = ["lost ORDER_PAID missing", "moved ORDER_PAID rust", "moved ORDER_PAID go"];
+    database.compare_with(&successor, GROUP, &["--ignore-removed", "drained"]).await.expect(3, &rows, "1 lost");
 }
