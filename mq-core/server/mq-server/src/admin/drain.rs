@@ -150,7 +150,7 @@ async fn list_grpc_clients(admin: &Admin, name: &str) {
         && !report.grpc_clients.is_empty()
     {
         eprintln!(
-            "These gRPC clients are connected to {name}. Any whose configured endpoints lead only to it will stop working:"
+            "These gRPC clients have recently used {name}. Any whose configured endpoints lead only to it will stop working:"
         );
         for client in &report.grpc_clients {
             eprintln!("  {}", client.escape_debug());
