@@ -30,9 +30,9 @@ const CLOCK_MARGIN: Duration = Duration::from_secs(600);
 /// The exit status of a complete comparison that found differences. A wrong command line has 2.
 const DIFFERENT: u8 = 3;
 /// [`timer_transactions`] misses a timer without its transaction's id, and no consumer has that message yet.
-const MOVED_TIMER_WARNING: &str = "A delayed message that a drain has moved will still be delivered. Those of the Rust, Go \
-                                   and Python libraries are listed as moved. For other publishers, run `mq explain KEY` \
-                                   first, and do not publish a message that it finds";
+const MOVED_TIMER_WARNING: &str = "A delayed message that a drain has moved will still be delivered. If it is listed as \
+                                   moved, check only the other messages of its call. It may also be listed as lost, so \
+                                   run `mq explain KEY` first, and do not publish a message that it finds";
 
 #[derive(Args)]
 pub(crate) struct CompareArguments {
@@ -155,7 +155,12 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
         "{} half messages name other databases, and were not compared: check --database, or pass --config with all shards",
         found.of_other_databases
     );
-    Ok(if lost.is_empty() && phantoms.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(DIFFERENT) })
+    // A moved timer proves nothing about the other messages of its set.
+    Ok(if lost.is_empty() && moved.is_empty() && phantoms.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(DIFFERENT)
+    })
 }
 
 async fn read_markers(
@@ -265,7 +270,13 @@ async fn timer_transactions(
                 return ControlFlow::Break(());
             }
             let id = timer.property(property::SDK_TRANSACTION).unwrap_or(&timer.message_id);
-            ids.extend(id.parse().ok().filter(|id| contains(markers, *id)));
+            // A consumer may have copied the id into a timer for another topic.
+            if let Ok(id) = id.parse()
+                && let Ok(index) = markers.binary_search_by_key(&id, |marker| marker.id)
+                && timer.property(property::REAL_TOPIC) == Some(markers[index].topic.as_str())
+            {
+                ids.insert(id);
+            }
             ControlFlow::Continue(())
         };
         admin.scan(&key.0, start, &Filter::all(), u32::MAX, each).await?;

@@ -192,9 +192,8 @@ async fn timers_that_a_drain_has_moved_are_not_called_lost() {
     let drained = drained.await.unwrap();
     let admin = Admin::new(ClientOptions::new(successor.name_servers())).unwrap();
     eventually("both brokers are registered", async || equal(admin.masters().await.unwrap().len(), 2)).await;
-    create_topics(&successor.name_servers(), &[TOPIC], 1).await.unwrap();
+    create_topics(&successor.name_servers(), &[TOPIC, "REMINDER"], 1).await.unwrap();
 
-    database.commit(&destroyed, paid("missing").delay_from_commit(DELAY)).await;
     database.commit(&drained, paid("rust").delay_from_commit(DELAY)).await;
     // A message of the Go or Python library has the transaction's id only as its message id.
     let id = database.commit(&destroyed, paid("go")).await.to_string().replace('-', "").to_uppercase();
@@ -212,5 +211,12 @@ async fn timers_that_a_drain_has_moved_are_not_called_lost() {
     drained.stop().await.unwrap();
     eventually("one broker remains", async || equal(admin.masters().await.unwrap().len(), 1)).await;
     let rows = ["lost ORDER_PAID missing", "moved ORDER_PAID rust", "moved ORDER_PAID go"];
+    database.compare_with(&successor, GROUP, &["--ignore-removed", "drained"]).await.expect(3, &rows[1..], "0 lost");
+
+    let id = database.commit(&destroyed, paid("missing").delay_from_commit(DELAY)).await;
+    let forwarded = Message::new("REMINDER", "{}").delay(DELAY).property(TRANSACTION_ID_PROPERTY, id.to_string());
+    let producer = Producer::builder(successor.name_servers()).build().await.unwrap();
+    producer.send(forwarded).await.unwrap();
+    producer.close().await;
     database.compare_with(&successor, GROUP, &["--ignore-removed", "drained"]).await.expect(3, &rows, "1 lost");
 }
