@@ -17,11 +17,10 @@ use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK};
 use mq_store::{Backend, Clock, ManualClock};
 use mq_test_support::{equal, eventually, matching};
 
-use super::{SMALL_FILES, TAIL_INTERVAL, TierEnv, fill_files, status, use_bucket};
+use super::{SMALL_FILES, TAIL_INTERVAL, TierEnv, archive_all, fill_files, status, use_bucket};
 use crate::group::{Group, call_ok};
 use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, commit_offset, end, pulled};
 use crate::pop::{PoppedMessage, pop, popped, waiting};
-use crate::retention::clean;
 use crate::settings::value_of;
 use crate::topics_and_groups::{create, delete, group, read};
 use crate::users::{add_offline, saved_names};
@@ -133,32 +132,32 @@ async fn restore_throughout_a_run(client: &mut Client, clock: &ManualClock, buck
         wait_uploaded(client, clock).await;
         Box::pin(check_restored(&round, clock.now(), bucket)).await;
         if count == 1 {
-            remove_local_files(client, clock).await;
+            remove_local_files(client, clock, bucket).await;
         }
     }
 }
 
-/// Deletes the local files with all that is committed now, and waits for the snapshot that says so.
-async fn remove_local_files(client: &mut Client, clock: &ManualClock) {
-    let end = status(client).await.committed_end;
-    fill_files(client, 2).await;
-    let before = eventually("the local files are gone", async || {
-        clock.advance(TAIL_INTERVAL);
-        let before = status(client).await;
-        clean(client).await;
-        (status(client).await.local_start >= end).then_some(before.committed_end)
+/// Deletes the local files with all that is committed now, and waits until the archive has the snapshot that says so.
+async fn remove_local_files(client: &mut Client, clock: &ManualClock, bucket: &str) {
+    let local_start = archive_all(client, clock).await.local_start;
+    eventually("a restore leaves out the deleted files", async || {
+        wait_uploaded(client, clock).await;
+        matching(restore_running(&BrokerEnv::new(), bucket).await, |report| report.start >= local_start)
     })
     .await;
-    eventually("the log grows", async || status(client).await.committed_end > before).await;
+}
+
+/// Restores the archive of a running broker. It retries, because the broker may replace a tail that is being read.
+async fn restore_running(target: &BrokerEnv, bucket: &str) -> RestoreReport {
+    let config = config_of(target, bucket);
+    let restore = async || Box::pin(restore_on(target.backend.clone(), &config, RestoreOptions::default())).await;
+    eventually("the restore succeeds", restore).await
 }
 
 async fn check_restored(round: &WorkRound, now: UnixMillis, bucket: &str) -> RestoreReport {
     let env = BrokerEnv::new();
     env.clock.set(now);
-    let config = config_of(&env, bucket);
-    // The running broker may replace a tail by a part while it is being read.
-    let restore = async || Box::pin(restore_on(env.backend.clone(), &config, RestoreOptions::default())).await;
-    let report = eventually("the restore succeeds", restore).await;
+    let report = restore_running(&env, bucket).await;
     assert_eq!(report.warnings, []);
     // Without the tier this broker leaves the bucket to the one that is still running.
     let broker = env.start_with(|config| config.tier.is_disabled = true).await;
