@@ -81,12 +81,7 @@ impl TierEnv {
 
     /// Waits until the bucket has all that is committed now. It advances the clock a little, so that a tail is due.
     pub(crate) async fn wait_uploaded(&self, client: &mut Client) -> TierStatus {
-        let end = status(client).await.committed_end;
-        eventually("the log is uploaded", async || {
-            self.env.clock.advance(TAIL_INTERVAL);
-            matching(status(client).await, |status| status.uploaded_end >= end)
-        })
-        .await
+        wait_uploaded(client, &self.env.clock).await
     }
 
     /// Fills the log until the local files with all that is committed now are gone. It advances the clock a little.
@@ -104,6 +99,16 @@ pub(crate) async fn fill_files(client: &mut Client, files: usize) {
 
 pub(crate) async fn status(client: &mut Client) -> TierStatus {
     from_json("tier status", &call_ok(client, Command::request(request::GET_TIER_STATUS)).await.body).unwrap()
+}
+
+/// Waits until the master has uploaded all that is committed now.
+async fn wait_uploaded(client: &mut Client, clock: &ManualClock) -> TierStatus {
+    let end = status(client).await.committed_end;
+    eventually("the log is uploaded", async || {
+        clock.advance(TAIL_INTERVAL);
+        matching(status(client).await, |status| status.uploaded_end >= end)
+    })
+    .await
 }
 
 /// Waits until the master has removed its local files with all that is committed now.

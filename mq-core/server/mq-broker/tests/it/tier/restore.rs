@@ -17,7 +17,7 @@ use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK};
 use mq_store::{Backend, Clock, ManualClock};
 use mq_test_support::{equal, eventually, matching};
 
-use super::{SMALL_FILES, TAIL_INTERVAL, TierEnv, archive_all, fill_files, status, use_bucket};
+use super::{SMALL_FILES, TierEnv, archive_all, fill_files, use_bucket, wait_uploaded};
 use crate::group::{Group, call_ok};
 use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, commit_offset, end, pulled};
 use crate::pop::{PoppedMessage, pop, popped, waiting};
@@ -75,15 +75,6 @@ fn directory_bucket() -> (tempfile::TempDir, String) {
     let directory = tempfile::tempdir().unwrap();
     let setting = format!("tieredStoreFilePath={}\n", directory.path().display());
     (directory, setting)
-}
-
-async fn wait_uploaded(client: &mut Client, clock: &ManualClock) {
-    let end = status(client).await.committed_end;
-    eventually("the log is uploaded", async || {
-        clock.advance(TAIL_INTERVAL);
-        matching(status(client).await, |status| status.uploaded_end >= end)
-    })
-    .await;
 }
 
 async fn bodies(client: &mut Client, topic: &str, from: u64) -> Vec<bytes::Bytes> {
