@@ -246,8 +246,8 @@ impl PushConsumerInner {
         Some(action)
     }
 
-    /// Returns false for a tag that this consumer did not ask for. Pulls do not filter the group's retry topic, which also
-    /// has the failed messages of members with other tags.
+    /// Returns false for a tag that this consumer did not ask for. A pull of the group's retry topic may return the failed
+    /// messages of members with other tags: on Apache's broker, or if those members have left.
     pub(super) fn subscribes_to(&self, message: &ReceivedMessage) -> bool {
         self.subscriptions.get(&*message.topic).is_none_or(|subscription| matches_tags(subscription, message))
     }

@@ -13,7 +13,7 @@ use txn_coordinator::{EndError, HalfError, OperatorError, ParkedActionError, Txn
 use super::config_update::ConfigUpdateError;
 use crate::delivery::timers::TimerRejection;
 use crate::error::{BrokerError, ErrorKind};
-use crate::peers::clients::HeartbeatError;
+use crate::peers::clients::{HeartbeatError, TooManyFilters};
 use crate::peers::selector::FilterError;
 use crate::tables::assignment::SetRequestModeError;
 use crate::tables::config_file::ConfigSaveError;
@@ -186,6 +186,12 @@ impl From<SubscriptionGroupError> for BrokerError {
             | SubscriptionGroupError::Attribute { .. } => ErrorKind::InvalidArgument,
         };
         Self::new(kind, error.to_string())
+    }
+}
+
+impl From<TooManyFilters> for BrokerError {
+    fn from(error: TooManyFilters) -> Self {
+        Self::new(ErrorKind::InvalidArgument, error.to_string())
     }
 }
 

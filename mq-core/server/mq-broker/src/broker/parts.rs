@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig};
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
@@ -24,14 +25,14 @@ use crate::delivery::pop::PopState;
 use crate::delivery::schedule_progress::SharedDelayProgress;
 use crate::delivery::send_properties::BrokerAddedProperties;
 use crate::error::BrokerError;
-use crate::peers::clients::Clients;
+use crate::peers::clients::{Clients, GroupTopic};
 use crate::peers::connection::Connection;
 use crate::peers::held_requests::HeldRequests;
 use crate::peers::name_servers::NameServerState;
 use crate::peers::rate_leases::RateLeases;
 use crate::peers::rate_limiter::RateLimiter;
 use crate::peers::reminders::PendingRebalanceNotifications;
-use crate::peers::selector::FilterCache;
+use crate::peers::selector::{FilterCache, MessageSelector};
 use crate::stats::{BrokerMetricInstruments, Stats};
 use crate::tables::assignment::MessageRequestModeTable;
 use crate::tables::audit::AuditLog;
@@ -173,6 +174,20 @@ impl PeerRegistries {
             |group: &&String| groups.get(group).is_none_or(|settings| settings.notify_consumer_ids_changed_enable);
         changed.iter().filter(wanted).for_each(|group| self.clients.notify(group));
         self.wake_for_filter_changes();
+    }
+
+    /// Makes the other consumers of a group respect the filter in a pop or pull.
+    pub(crate) fn register_filter(
+        &self,
+        from: &Connection,
+        key: &GroupTopic,
+        filter: &Arc<MessageSelector>,
+        now: Duration,
+    ) -> Result<(), BrokerError> {
+        if self.clients.note_read_filter(from, key, filter, now)? {
+            self.wake_for_filter_changes();
+        }
+        Ok(())
     }
 
     /// Wakes the pops of groups whose filters have changed. They may wait behind a message that nobody wants now.

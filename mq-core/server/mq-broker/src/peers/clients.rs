@@ -28,7 +28,7 @@ use crate::peers::selector::MessageSelector;
 use client_ids::ClientIdIndex;
 pub(crate) use consumers::ConsumerGroup;
 use consumers::Consumers;
-pub(crate) use filters::{FilterConflict, GroupTopic};
+pub(crate) use filters::{FilterConflict, GroupTopic, TooManyFilters};
 use producers::Producers;
 pub(crate) use producers::{CheckCandidate, CheckbackSenderPriority};
 
@@ -245,12 +245,12 @@ impl Clients {
         key: &GroupTopic,
         selector: &Arc<MessageSelector>,
         now: Duration,
-    ) -> bool {
+    ) -> Result<bool, TooManyFilters> {
         let mut registry = self.0.lock();
         if !connection.is_closed() {
-            registry.consumers.filters.note_read(connection.id(), key, selector, now);
+            registry.consumers.filters.note_read(connection.id(), key, selector, now)?;
         }
-        !registry.consumers.filters.distinct.changes.is_empty()
+        Ok(!registry.consumers.filters.distinct.changes.is_empty())
     }
 
     /// Returns where the distinct filters have changed since the last call.

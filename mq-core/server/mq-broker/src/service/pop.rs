@@ -280,9 +280,7 @@ fn register_filter(
 ) -> Result<Arc<MessageSelector>, BrokerError> {
     let filter = Arc::new(selector(broker, request, mode)?);
     let key = GroupTopic { group: request.group.clone(), topic: request.topic.clone() };
-    if broker.peers.clients.note_read_filter(from, &key, &filter, broker.clock.uptime()) {
-        broker.peers.wake_for_filter_changes();
-    }
+    broker.peers.register_filter(from, &key, &filter, broker.clock.uptime())?;
     Ok(filter)
 }
 

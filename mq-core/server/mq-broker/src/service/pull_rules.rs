@@ -54,8 +54,12 @@ pub(super) fn accept(
     let selector = selector(broker, request, member_filter.as_ref())?;
     let is_filter_inline = request.filter.overrides_group;
     // A reader whose heartbeats do not name the topic chooses its queues itself, so nobody waits for it.
-    if is_filter_inline && member_filter.is_some() {
-        register_filter(broker, connection, request, &selector);
+    if is_filter_inline
+        && member_filter.is_some()
+        && broker.peers.clients.consumer(group, |group| group.model) == Some(MessageModel::Clustering)
+    {
+        let key = GroupTopic { group: group.into(), topic: topic.into() };
+        broker.peers.register_filter(connection, &key, &selector, broker.clock.uptime())?;
     }
     let own_filter = if is_filter_inline { Some(selector.clone()) } else { member_filter };
     let consumer = ConsumerConnectionId::from(connection.id());
@@ -97,17 +101,6 @@ pub(super) fn accept(
         reader: broker.metrics.stats.reader(group, topic, &*broker.clock),
         broker_if_behind,
     }))
-}
-
-/// Makes the other members respect the filter in a member's pull, unless each has a position of its own.
-fn register_filter(broker: &Broker, from: &Connection, request: &PullRequest<'_>, filter: &Arc<MessageSelector>) {
-    let clients = &broker.peers.clients;
-    let key = GroupTopic { group: request.group.into(), topic: request.topic.into() };
-    if clients.consumer(request.group, |group| group.model) == Some(MessageModel::Clustering)
-        && clients.note_read_filter(from, &key, filter, broker.clock.uptime())
-    {
-        broker.peers.wake_for_filter_changes();
-    }
 }
 
 /// Returns the broker that should read old messages from its disk for this group.

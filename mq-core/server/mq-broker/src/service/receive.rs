@@ -8,6 +8,7 @@ use mq_protocol::record::{RecordError, StoredMessage};
 use mq_protocol::{ByteString, Bytes};
 use tracing::{debug, error};
 
+use super::send_back::retry_limit;
 use super::{PopMode, PopReceipt, PopResult, PopStatus, ReceiveRequest, Service, VisibilityChange};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
@@ -78,7 +79,7 @@ impl ReceivedBatch {
     /// Returns the index of the first message that has used up its attempts.
     fn first_exhausted(&self) -> Option<usize> {
         let group = self.service.broker.metadata.groups.get(&self.messages.first()?.receipt.group)?;
-        self.messages.iter().position(|message| message.failed_attempts > group.retry_max_times.max(0))
+        self.messages.iter().position(|message| message.failed_attempts > retry_limit(None, &group))
     }
 
     /// Adds the messages of a pop. A damaged one is left out, and expires like any message that is not acknowledged.

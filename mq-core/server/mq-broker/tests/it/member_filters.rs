@@ -215,3 +215,15 @@ async fn connection_list_has_only_the_filters_that_differ() {
         assert_eq!(filters.map(|filter| filter["subString"].as_str().unwrap()).collect::<Vec<_>>(), expected);
     }
 }
+
+#[tokio::test]
+async fn pop_is_rejected_if_the_broker_cannot_remember_its_filter() {
+    let broker = broker_with(&["paid"]).await;
+    let mut client = broker.connect().await;
+    let tag = "x".repeat(16 << 10);
+    for group in 1..=65 {
+        let request = PopMessage { exp: Some(tag.as_str().into()), ..pop(&format!("g{group}"), "T") };
+        let response = format!("{:?}", client.call(command(&request)).await);
+        assert_eq!(response.contains("spread its subscriptions"), group > 64, "{response}");
+    }
+}

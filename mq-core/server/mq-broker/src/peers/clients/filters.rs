@@ -16,8 +16,15 @@ use super::{HEARTBEAT_TIMEOUT, MAX_HEARTBEAT_BYTES};
 use crate::peers::connection::ConnectionId;
 use crate::peers::selector::MessageSelector;
 
-/// A read adds no filter to a connection that has this many. Heartbeats have their own limits.
+/// A read with a new filter is rejected if its connection has this many. Heartbeats have their own limits.
 const MAX_READ_FILTERS: usize = 1_024;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this connection reads with more than {MAX_READ_FILTERS} filters, or more than {MAX_HEARTBEAT_BYTES} bytes of them: \
+     spread its subscriptions over several clients"
+)]
+pub(crate) struct TooManyFilters;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct GroupTopic {
@@ -54,7 +61,7 @@ impl FilterTable {
         key: &GroupTopic,
         selector: &Arc<MessageSelector>,
         now: Duration,
-    ) {
+    ) -> Result<(), TooManyFilters> {
         let filters = self.by_connection.entry(connection).or_default();
         let known = filters.get(key);
         let last_read = known.map_or(Some(now), |known| known.last_read.and(Some(now)));
@@ -62,11 +69,11 @@ impl FilterTable {
             let others = filters.iter().filter(|(other, _)| *other != key);
             let bytes: usize = others.clone().map(|(_, filter)| filter.selector.sub_string.len()).sum();
             if others.count() >= MAX_READ_FILTERS || bytes + selector.sub_string.len() > MAX_HEARTBEAT_BYTES {
-                self.unsubscribe(connection, key);
-                return;
+                return Err(TooManyFilters);
             }
         }
         self.set(connection, key, selector, last_read);
+        Ok(())
     }
 
     fn set(
