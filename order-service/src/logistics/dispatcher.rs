@@ -22,7 +22,7 @@ impl ParcelDispatcher {
         // Unlike a plain read, the producer's transaction fails on a demoted primary, which may lack these shipments.
         let tx = self.txn.begin().await?;
         let states = shipments::states(&tx, commands).await?;
-        tx.commit().await?;
+        tx.rollback_and_confirm().await?;
         let mut due = Vec::new();
         for (order_id, state) in states {
             match state {

@@ -19,7 +19,7 @@ use super::{coupons, messages, payment_rows, payments, sales, stock};
 pub(super) async fn close_unpaid(context: &OrderContext, timers: Vec<OrderTask>) -> Result<(), OrderError> {
     let tx = context.txn.begin().await?;
     let mut orders = reader::read_all(&tx, timers.iter().map(|timer| timer.order_id.clone()).collect()).await?;
-    tx.commit().await?;
+    tx.rollback_and_confirm().await?;
     orders.retain(|order| order.row.state == OrderState::Created);
     if orders.is_empty() {
         return Ok(());

@@ -115,7 +115,7 @@ pub(super) async fn settle(
 async fn confirmed_payment(context: &OrderContext, charge: &ChargeReport) -> Result<Model, OrderError> {
     let tx = context.txn.begin().await?;
     let payment = payment_rows::for_order(&tx, &charge.order_id).await?;
-    tx.commit().await?;
+    tx.rollback_and_confirm().await?;
     match_terms(payment, charge)
 }
 

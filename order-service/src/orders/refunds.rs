@@ -108,7 +108,7 @@ pub(super) async fn execute(context: &OrderContext, commands: Vec<OrderTask>) ->
     let order_ids = commands.iter().map(|command| command.order_id.clone()).collect();
     let tx = context.txn.begin().await?;
     let mut payments = payment_rows::for_orders(&tx, order_ids).await?;
-    tx.commit().await?;
+    tx.rollback_and_confirm().await?;
     let mut refunds = Vec::new();
     for command in commands {
         if let Some(payment) = payments.remove(&command.order_id)

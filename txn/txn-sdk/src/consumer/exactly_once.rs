@@ -17,7 +17,7 @@ use super::{
 use super::{
     admission::new_messages, availability, conflict, horizon::InboxCleaner, identity::InboxMatch, shard::InboxShard,
 };
-use crate::database::{Database, DatabaseError, HealthCheck, UserTransaction};
+use crate::database::{Database, DatabaseError, HealthCheck, UserTransaction, write_barrier};
 use crate::failpoints::reach;
 use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
 
@@ -174,12 +174,15 @@ impl<D: Database> Inbox<D> {
         shard: &InboxShard<D>,
         batch: &[&ReceivedMessage],
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
-        let (work, matches) = self.admit(shard, group, batch).await?;
+        let (mut work, matches) = self.admit(shard, group, batch).await?;
         let new: Vec<_> = new_messages(batch, &matches).into_iter().cloned().collect();
         if new.is_empty() {
             work.rollback_and_confirm().await.map_err(InboxError::Database)?;
         } else {
-            // The commit of the new rows also confirms the earlier rows of the batch's duplicates.
+            // The commit of the new rows also confirms the earlier rows of the batch's duplicates. A repeat has no new row.
+            if new.len() < batch.len() && new.iter().all(|message| message.repeats) {
+                Box::pin(write_barrier::<D>(&mut work.tx)).await.map_err(InboxError::Database)?;
+            }
             shard.run_handler(handlers, position, work, new).await?;
         }
         Ok(matches)

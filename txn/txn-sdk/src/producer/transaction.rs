@@ -206,6 +206,16 @@ impl<D: Database> Transaction<D> {
         drop(publications);
     }
 
+    /// Rolls back, and waits until no crash or failover can lose the rows that this transaction has read. Call it before you
+    /// act on those rows outside the database. On MySQL, the commit of a transaction without writes does not wait for that.
+    ///
+    /// # Errors
+    ///
+    /// [`TxnError::Database`]: the server is read-only or unreachable, or its synchronous standby is unavailable.
+    pub async fn rollback_and_confirm(self) -> Result<(), TxnError> {
+        Box::pin(self.work.rollback_and_confirm()).await.map_err(TxnError::Database)
+    }
+
     /// Rolls back like [`Transaction::rollback`], and returns the database's error.
     pub(crate) async fn try_rollback(self) -> Result<(), DatabaseError> {
         let Self { work, publications, .. } = self;

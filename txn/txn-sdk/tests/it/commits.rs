@@ -122,3 +122,17 @@ async fn a_swallowed_error_never_publishes_without_rows<D: TestDatabase>(engine:
     }
     assert_eq!(vec![broker.check(0).await], broker.last().ends);
 }
+
+/// MariaDB shows a commit before it is on disk. Only a later commit that writes something waits for it.
+#[cfg(feature = "slow-tests")]
+#[tokio::test]
+async fn confirming_reads_commits_a_write_on_mariadb() {
+    let broker = FakeBroker::start().await;
+    let shop = ScratchDatabase::with_orders(DatabaseEngine::MariaDb).await;
+    let txn = producer(&broker, shop.open::<sqlx::MySqlPool>().await, Duration::ZERO).await;
+    shop.run("CREATE TRIGGER note AFTER INSERT ON checkback_schema FOR EACH ROW INSERT INTO orders VALUES ()").await;
+    txn.begin().await.unwrap().commit().await.unwrap();
+    assert_eq!(shop.orders().await, 0);
+    txn.begin().await.unwrap().rollback_and_confirm().await.unwrap();
+    assert_eq!(shop.orders().await, 1);
+}
