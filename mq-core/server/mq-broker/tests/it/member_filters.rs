@@ -220,8 +220,10 @@ async fn connection_list_has_only_the_filters_that_differ() {
 async fn pop_is_rejected_if_the_broker_cannot_remember_its_filter() {
     let broker = broker_with(&["paid"]).await;
     let mut client = broker.connect().await;
+    let mut member = broker.connect().await;
     let tag = "x".repeat(16 << 10);
     for group in 1..=65 {
+        member.heartbeat("member", &[], &[(&format!("g{group}"), "T", "*")]).await;
         let request = PopMessage { exp: Some(tag.as_str().into()), ..pop(&format!("g{group}"), "T") };
         let response = format!("{:?}", client.call(command(&request)).await);
         assert_eq!(response.contains("spread its subscriptions"), group > 64, "{response}");
