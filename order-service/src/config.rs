@@ -174,7 +174,7 @@ impl From<CheckbackArgs> for CheckbackOptions {
 pub struct RedPacketsArgs {
     #[command(flatten)]
     pub service: CommonServiceArgs,
-    /// The time in seconds in which friends can open a red packet. The broker delays a message by at most three days.
+    /// The time in seconds in which friends can open a red packet. It is at most three days.
     #[arg(long, env = "PACKET_SECONDS", default_value = "86400", value_parser = clap::value_parser!(u32).range(1..=259_200))]
     pub packet_seconds: u32,
 }

@@ -24,7 +24,7 @@ const BROKER_PROPERTIES_BYTES: usize = 128;
 const DELAYS: [&str; 4] = [name::DELAY, name::TIMER_DELIVER_MS, name::TIMER_DELAY_MS, name::TIMER_DELAY_SEC];
 
 /// About how many bytes a delayed message needs for further properties when it is committed.
-const DELAY_PROPERTIES_BYTES: usize = 128;
+const DELAY_PROPERTIES_BYTES: usize = 192;
 
 /// Why a message cannot be a half message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -91,6 +91,7 @@ pub struct HalfTransactionFields {
 /// would know why.
 pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), HalfError> {
     let (mut txn, mut delayed) = (TxnProperties::default(), None);
+    let mut is_forwarded_timer = false;
     let mut text = String::with_capacity(message.properties.len() + message.topic.len() + BROKER_PROPERTIES_BYTES);
     for (name, value) in properties::pairs(&message.properties) {
         match name {
@@ -99,6 +100,12 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
                 if !value.parse::<i64>().is_ok_and(|value| value <= 0) {
                     delayed = delayed.or(DELAYS.into_iter().find(|delay| *delay == name));
                 }
+                continue;
+            }
+            // The sender has copied this delay from a consumed message, which has waited for it already.
+            name::DELAY_FROM_COMMIT_MS if message.property(name::WAITED_MS) == Some(value) => continue,
+            name::WAITED_MS => {
+                is_forwarded_timer = true;
                 continue;
             }
             // Only the broker sets these. A client could change its count of checks with them, or refer to another half
@@ -132,7 +139,7 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
     if needed > MAX_PROPERTIES_BYTES {
         return Err(HalfError::Properties(needed));
     }
-    let new = txn.fields(txn.key(&message, &message.topic).expect("checked above"), &message.topic);
+    let mut new = txn.fields(txn.key(&message, &message.topic).expect("checked above"), &message.topic);
     let half = Message {
         topic: ByteString::from_static(topic::HALF),
         queue_id: QUEUE,
@@ -141,6 +148,10 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
         properties: text.into(),
         ..message
     };
+    if is_forwarded_timer {
+        // The dropped properties count as content, and a restart computes the key without them.
+        new.transaction = transaction_in(&half).expect("checked above");
+    }
     Ok((half, new))
 }
 
@@ -204,7 +215,9 @@ pub(crate) struct RealMessage {
 /// does not name its real topic.
 #[must_use]
 pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<RealMessage> {
-    let (mut real_topic, mut queue_id, mut delay_ms) = (None, None, None);
+    let mut real_topic = None;
+    let mut queue_id = None;
+    let mut delay_ms: Option<i64> = None;
     let mut is_for_checker = false;
     let mut order_key = None;
     let mut sharding_key = None;
@@ -221,7 +234,12 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
             name::ORDER_AFTER | name::ORDER_HOME => {}
             name::ORDER_KEY => order_key = order_key.or(Some(value)),
             name::SHARDING_KEY => sharding_key = Some(value),
-            name::DELAY_FROM_COMMIT_MS => delay_ms = delay_ms.or(value.parse().ok()),
+            name::DELAY_FROM_COMMIT_MS if delay_ms.is_some() => {}
+            name::DELAY_FROM_COMMIT_MS => {
+                delay_ms = value.parse::<i64>().ok();
+                properties::push(&mut text, name, value);
+                properties::push(&mut text, name::WAITED_MS, value);
+            }
             name::MOVED_FROM => {}
             name::CHECKER_GROUP => is_for_checker = true,
             name::TRANSACTION_PREPARED | name::SDK_TRANSACTION => {

@@ -208,3 +208,9 @@ fn parked_copy_truncates_its_history_when_it_does_not_fit() {
     let copy = parked_copy(&full, 15, None, &all);
     assert_eq!((history_in(&copy).len(), copy.property("CHECKBACK_HALF")), (0, Some("4")));
 }
+
+#[test]
+fn forwarded_timer_has_the_same_key_after_a_restart() {
+    let (half, fields) = make_half(with(&[("CHECKBACK_DELAY_MS", "5"), ("CHECKBACK_WAITED_MS", "5")])).unwrap();
+    assert_eq!(transaction_in(&half), Some(fields.transaction));
+}

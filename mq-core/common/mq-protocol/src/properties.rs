@@ -68,8 +68,11 @@ pub mod name {
     pub const PART: &str = "CHECKBACK_PART";
     /// On the first of several messages of a transaction: how many records of the same append follow.
     pub const FOLLOWERS: &str = "CHECKBACK_FOLLOWERS";
-    /// The delay between commit and delivery.
+    /// The delay between commit and delivery. Consumers get it too, because inboxes do not count it as age.
     pub const DELAY_FROM_COMMIT_MS: &str = "CHECKBACK_DELAY_MS";
+    /// On a published message: a copy of [`DELAY_FROM_COMMIT_MS`]. A half message in which both are equal has them from
+    /// a consumed message, and is not delayed.
+    pub const WAITED_MS: &str = "CHECKBACK_WAITED_MS";
     /// Messages with the same key are in one queue, in the order of their commits.
     pub const ORDER_KEY: &str = "CHECKBACK_ORDER_KEY";
     /// The marker id of the previous message with the same order key. The first message of a key has none.

@@ -24,9 +24,26 @@ const PROPERTY_CAPABILITIES: [(&str, &str); 4] = [
 
 impl Message {
     /// For half messages on Checkback's brokers: delivers the message this long after its transaction has committed.
+    ///
+    /// The delay can be 30 days with the broker's default settings (`transactionMaxDelaySec`). The broker rejects a
+    /// longer one. The message survives the broker's retention and restarts, and an inbox does not count its delay as
+    /// age, so long and short delays can share a topic.
+    ///
+    /// You cannot cancel the message, so its handler should check whether the work is still needed. It cannot have a
+    /// [commit order](Self::in_commit_order). Outside a transaction, use [`delay`](Self::delay) instead.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use mq_client::Message; // `txn_sdk::Message` is the same type.
+    ///
+    /// // Publish this in the transaction that ships the order, to confirm the receipt 14 days later.
+    /// let fourteen_days = Duration::from_secs(14 * 24 * 3600);
+    /// let timer = Message::new("RECEIPT_DUE", "order-7").delay_from_commit(fourteen_days);
+    /// ```
     #[must_use]
     pub fn delay_from_commit(self, delay: Duration) -> Self {
-        self.property(name::DELAY_FROM_COMMIT_MS, delay.as_millis().max(1).to_string())
+        self.property(name::DELAY_FROM_COMMIT_MS, delay.as_millis().max(1).to_string()).property(name::WAITED_MS, "")
     }
 
     /// For transactions of `txn-sdk` on Checkback's brokers: puts all messages of a producer group, topic and key in one

@@ -151,7 +151,8 @@ fn check_order(message: &Message) -> Result<(), String> {
         let bytes = key.len();
         return Err(format!("the order key takes {bytes} bytes, the limit is {MAX_ORDER_KEY_BYTES}: use a hash of it"));
     }
-    if message.properties.get(name::DELAY_FROM_COMMIT_MS).is_some() {
+    let delay = message.properties.get(name::DELAY_FROM_COMMIT_MS);
+    if delay.is_some() && delay != message.properties.get(name::WAITED_MS) {
         return Err("a message cannot have both a delay and a commit order: leave one of them out".into());
     }
     Ok(())

@@ -105,9 +105,10 @@ impl From<TimerRejection> for BrokerError {
         let kind = match &error {
             // Apache responds with a system error, too.
             TimerRejection::Off | TimerRejection::SlotFull { .. } => ErrorKind::Internal,
-            TimerRejection::Malformed(_) | TimerRejection::TooFar { .. } | TimerRejection::TooLate => {
-                ErrorKind::InvalidDeliveryTime
-            }
+            TimerRejection::Malformed(_)
+            | TimerRejection::TooFar { .. }
+            | TimerRejection::TooFarFromCommit { .. }
+            | TimerRejection::TooLate => ErrorKind::InvalidDeliveryTime,
         };
         Self::new(kind, error.to_string())
     }

@@ -53,6 +53,8 @@ fields! {
         pub transaction_timeout: Duration,
         pub transaction_check_interval: Duration,
         pub transaction_check_max: u32,
+        /// The longest delay from a commit.
+        pub transaction_max_delay: Duration,
         pub reject_transactions: bool,
         /// A connection is closed after this time of silence. Clients send a heartbeat every 30 s.
         pub max_idle: Duration,

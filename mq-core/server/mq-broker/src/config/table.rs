@@ -688,6 +688,9 @@ const DELAY: &[Setting] = &[
     setting("timerMaxDelaySec", "259200", AtOnce, &ConfigField(|c| &mut c.live.timer_max_delay, SECONDS))
         .shared(Replicated)
         .help("The broker rejects messages for a time that is farther ahead."),
+    setting("transactionMaxDelaySec", "2592000", AtOnce, &ConfigField(|c| &mut c.live.transaction_max_delay, SECONDS))
+        .shared(Replicated)
+        .help("The longest delay from a commit. `timerMaxDelaySec` does not apply to it."),
     setting("timerPrecisionMs", "1000", NextStart, &ConfigField(|c| &mut c.timer_precision, TIMER_PRECISION))
         .shared(Identical)
         .help(

@@ -35,6 +35,8 @@ pub(crate) struct ParsedSendProperties<'t> {
     /// The queue of the order key, as `BROKER_NAME:QUEUE_ID`.
     pub(crate) order_home: Option<&'t str>,
     pub(crate) delay_from_commit: Option<&'t str>,
+    /// The delay from the commit that a forwarded message has waited for already.
+    pub(crate) waited: Option<&'t str>,
     /// True with any delay level or a sharding key. A priority does not count then.
     pub(crate) has_level: bool,
     pub(crate) has_sharding_key: bool,
@@ -70,6 +72,7 @@ impl<'t> ParsedSendProperties<'t> {
                 name::ORDER_KEY => options.has_order_key = true,
                 name::ORDER_HOME => options.order_home = Some(value),
                 name::DELAY_FROM_COMMIT_MS => options.delay_from_commit = Some(value),
+                name::WAITED_MS => options.waited = options.waited.or(Some(value)),
                 name::REPLY_TO_CLIENT => options.requester = Some(value),
                 name::RETRY_TOPIC => options.retry_topic = options.retry_topic.or(Some(value)),
                 name::FIRST_POP_TIME => options.was_popped = true,
@@ -177,6 +180,8 @@ fn is_dropped(key: &str, changes: MessagePropertyEdits<'_>) -> bool {
         name::FOLLOWERS | name::DELAYED_SINCE_MS | name::DELAYED_LEVEL | name::NEXT_TRY_MS => true,
         // It identifies a timer in a drain, so a forged one could displace another timer.
         name::TIMER_FIRST_OFFSET => true,
+        // A new timer that looks rolled has no first offset, so a drain would have to wait until it is due.
+        name::TIMER_ROLL_TIMES => true,
         name::REAL_TOPIC | name::REAL_QUEUE_ID => changes.real_queue.is_some(),
         name::DELAY => changes.drop_delay,
         name::PRIORITY => changes.drop_priority,

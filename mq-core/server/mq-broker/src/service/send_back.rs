@@ -79,6 +79,8 @@ fn append_copy(
         properties.set(name::ORIGIN_MESSAGE_ID, offset_id(stored.message.store_host, stored.log_offset));
     }
     properties.set_handler_error(&request.error);
+    // Otherwise a drain and `mq explain` take the retry of a long timer for one of its rolls.
+    properties.remove(name::TIMER_ROLL_TIMES);
     let tries = stored.message.reconsume_times;
     let limit = retry_limit(request.max_retries, group);
     let copy = Message {

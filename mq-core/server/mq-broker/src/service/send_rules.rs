@@ -26,7 +26,7 @@ use crate::config::BrokerConfig;
 use crate::config::delay_levels::queue_of;
 use crate::delivery::precedence::{DeliveryTiming, RedeliveryFlags};
 use crate::delivery::send_properties::{MessagePropertyEdits, ParsedSendProperties, RealQueue};
-use crate::delivery::timers::{self, DeliveryTime, TimerRejection};
+use crate::delivery::timers::{self, TimerRejection};
 use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_BATCH_MESSAGES;
 use crate::peers::connection::Connection;
@@ -259,9 +259,12 @@ fn check_half(broker: &Broker, options: &ParsedSendProperties<'_>) -> Result<(),
             "transactional messages are switched off here (rejectTransactionMessage=true); send an ordinary message",
         ));
     }
-    if let Some(delay_ms) = options.delay_from_commit {
+    if let Some(delay_ms) = options.delay_from_commit
+        && options.waited != Some(delay_ms)
+    {
+        let limit = broker.settings.live().transaction_max_delay;
         let rules = broker.delivery.timer_rules(&broker.settings);
-        rules.slot(DeliveryTime::InMillis(delay_ms), false, broker.clock.now())?;
+        rules.check_delay_from_commit(delay_ms, limit, broker.clock.now())?;
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ mod checkers;
 mod clients;
 mod clocks;
 mod cluster;
+mod commit_delays;
 mod commit_order;
 mod consumer_control;
 mod consumer_offsets;

@@ -40,7 +40,7 @@ pub(crate) async fn fill(client: &mut Client, messages: u32) {
     }
 }
 
-async fn min_offset(client: &mut Client) -> u64 {
+pub(crate) async fn min_offset(client: &mut Client) -> u64 {
     let header = GetMinOffset { topic: "T".into(), queue_id: QueueId(0), bname: None };
     let response = client.call(Command::request_with(request::GET_MIN_OFFSET, &header)).await;
     response.header::<OffsetResponse>().unwrap().offset.0

@@ -36,7 +36,7 @@ fn failed(offset: LogOffset, error: &str, max: i32) -> Command {
     Command::request_with(request::CONSUMER_SEND_MSG_BACK, &header)
 }
 
-async fn next(client: &mut Client, topic: &str, offset: i64) -> StoredMessage {
+pub(crate) async fn next(client: &mut Client, topic: &str, offset: i64) -> StoredMessage {
     client.pull(PullBuilder::new(topic, 0, offset).waiting(ENDLESS_HOLD)).await.remove(0)
 }
 

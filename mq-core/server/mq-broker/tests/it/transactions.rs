@@ -252,9 +252,6 @@ async fn a_delay_begins_at_the_commit() {
     let mut client = broker.connect().await;
     let rejected = client.call(SendBuilder::to("T").half("K0").property("TIMER_DELAY_MS", "5000").command()).await;
     assert_eq!(rejected.code, response::MESSAGE_ILLEGAL, "a delay that would begin now is rejected with a reason");
-    let too_far =
-        client.call(SendBuilder::to("T").half("K1").property("CHECKBACK_DELAY_MS", "99999999999").command()).await;
-    assert_eq!(too_far.code, response::MESSAGE_ILLEGAL, "{:?}", too_far.remark);
     let sent = client.send(SendBuilder::to("T").half("K2").property("CHECKBACK_DELAY_MS", "20000").body("late")).await;
     env.clock.advance(Duration::from_secs(4));
     assert_eq!(client.call(end(&sent, GROUP, TRANSACTION_COMMIT)).await.code, response::SUCCESS);
@@ -271,7 +268,6 @@ async fn a_delay_begins_at_the_commit() {
 #[tokio::test]
 async fn consumers_get_no_property_that_would_control_a_forwarded_message() {
     for (property, value) in [
-        ("CHECKBACK_DELAY_MS", "15000"),
         ("CHECKBACK_MAX_CHECKS", "1"),
         ("CHECKBACK_DATABASE", "orders"),
         ("CHECKBACK_DELAYED_SINCE_MS", "1"),

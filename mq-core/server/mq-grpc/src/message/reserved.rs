@@ -21,17 +21,20 @@ const RESERVED_PREFIXES: &[&str] = &["CHECKBACK_", "__RMQ.TRANSIENT."];
 
 /// Returns true for a property that only brokers and client libraries may set, such as those of `SystemProperties`.
 pub(crate) fn is_reserved(key: &str) -> bool {
+    // Inboxes need the delay from the commit, and a consumer may forward all properties that it gets.
+    if matches!(key, name::DELAY_FROM_COMMIT_MS | name::WAITED_MS) {
+        return false;
+    }
     RESERVED_NAMES.contains(&key) || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(*prefix))
 }
 
-/// Returns true for the properties of the SQL contract. A half message that names its checker group may have them.
+/// Returns true for the reserved properties that a half message may have if it names its checker group.
 pub(crate) fn is_contract_property(key: &str) -> bool {
     matches!(
         key,
         name::CHECKER_GROUP
             | name::SDK_TRANSACTION
             | name::SDK_DATABASE
-            | name::DELAY_FROM_COMMIT_MS
             | name::ORDER_KEY
             | name::ORDER_AFTER
             | name::ORDER_HOME

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mq_grpc_api::time::from_proto_duration;
 use mq_grpc_api::v2::{self, Code, MessageType, SystemProperties};
 use mq_protocol::lite;
-use mq_protocol::properties::name::CHECKER_GROUP;
+use mq_protocol::properties::name::{CHECKER_GROUP, DELAY_FROM_COMMIT_MS, WAITED_MS};
 
 use super::reserved::{is_contract_property, is_reserved};
 use crate::rejection::Rejection;
@@ -44,6 +44,13 @@ pub(super) fn validate(message: &v2::Message, max_body_bytes: usize) -> Result<V
     let checker_group =
         checker_group.filter(|group| !group.is_empty() && system.message_type() == MessageType::Transaction);
     check_user_properties(user_properties, checker_group.is_some())?;
+    // A forwarded message has both properties, and asks for no delay.
+    let asks_for_delay =
+        user_properties.get(DELAY_FROM_COMMIT_MS).is_some_and(|delay| user_properties.get(WAITED_MS) != Some(delay));
+    if asks_for_delay && system.message_type() != MessageType::Transaction {
+        let rule = "be on a message of the type TRANSACTION";
+        return Err(illegal(Code::IllegalMessagePropertyKey, "property", DELAY_FROM_COMMIT_MS, rule));
+    }
     let property_bytes = check_property_bytes(system, user_properties)?;
     if body.is_empty() {
         return Err(Rejection::new(Code::MessageBodyEmpty, "message body cannot be empty"));

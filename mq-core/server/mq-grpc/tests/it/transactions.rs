@@ -12,6 +12,7 @@ use mq_protocol::body::{TxnDetails, TxnEvent, TxnSelector, TxnState};
 use mq_store::ManualClock;
 use mq_test_support::{eventually, matching};
 
+use crate::consumer::GROUP;
 use crate::fixture::{Client, Cluster, START, Telemetry, code, producer_settings, resource};
 use crate::send::{message, send, send_one, visible};
 
@@ -290,4 +291,65 @@ async fn delay_of_a_half_message_for_a_checker_counts_from_its_commit() {
     assert_eq!(received.system.message_id, "A");
     // The time is the beginning of the timer's slot.
     assert!(to_unix_millis(received.system.delivery_timestamp.unwrap()) >= START.0 + 49_000, "{received:?}");
+}
+
+#[tokio::test]
+async fn received_copies_keep_the_delay_and_born_time_without_waiting_again() {
+    const THIRTY_DAYS: Duration = Duration::from_secs(30 * 86_400);
+    let (cluster, clock) = start(15).await;
+    cluster.create_group(GROUP, |_| {}).await;
+    let producer = Producer::builder(&cluster.name_server).group("orders");
+    let producer = producer.checker(|_: TransactionCheck| async { CheckResponse::Verdict(Verdict::Commit) });
+    let producer = producer.topics([TOPIC]).build().await.unwrap();
+    let half = mq_client::Message::new(TOPIC, "due").key("order-7").born_at(START).delay_from_commit(THIRTY_DAYS);
+    let _half = producer.send_half(half).await.unwrap();
+    let admin = cluster.admin();
+    let master = admin.masters().await.unwrap().remove(0);
+    let selector = TxnSelector { half: Some(0), ..TxnSelector::default() };
+    clock.advance(CHECK_INTERVAL);
+    eventually("the commit", async || {
+        admin.transaction(&master, &selector).await.unwrap().unwrap().half.state == TxnState::Committed
+    })
+    .await;
+    clock.advance(THIRTY_DAYS + CHECK_INTERVAL);
+
+    let mut consumer = cluster.consumer("c", GROUP, TOPIC).await;
+    let first = consumer.receive().await.remove(0);
+    consumer.fail(&first).await;
+    clock.advance(Duration::from_secs(5));
+    let retry = consumer.receive().await.remove(0);
+    assert_eq!(consumer.forward(&retry.handle).await, Code::Ok);
+    let dead = cluster.dead_letter_consumer().await.receive().await.remove(0);
+    eventually("the resend succeeds", async || admin.resend(GROUP, "order-7").await).await;
+    let resent = consumer.receive().await.remove(0);
+    for (what, copy) in [("first", first), ("retry", retry), ("dead letter", dead), ("resent", resent)] {
+        let delay = copy.message.user_properties.get("CHECKBACK_DELAY_MS").map(String::as_str);
+        let born = copy.system.born_timestamp.map(to_unix_millis);
+        assert_eq!((delay, born), (Some("2592000000"), Some(START.0)), "{what}");
+    }
+}
+
+#[tokio::test]
+async fn message_with_a_copied_delay_is_delivered_at_once() {
+    let (cluster, _) = start(15).await;
+    let mut client = cluster.client("p").await;
+    for (id, message_type) in [("A", MessageType::Normal), ("B", MessageType::Transaction)] {
+        let mut copy = message(TOPIC, id, |system| system.set_message_type(message_type));
+        copy.user_properties.insert("CHECKBACK_DELAY_MS".into(), "20000".into());
+        copy.user_properties.insert("CHECKBACK_WAITED_MS".into(), "20000".into());
+        let sent = send_one(&mut client, copy).await;
+        if message_type == MessageType::Transaction {
+            assert_eq!(end(&mut client, &sent.transaction_id, Commit).await, Code::Ok);
+        }
+        eventually("the copy is visible", async || visible(&cluster, TOPIC, id).await.len() == 1).await;
+    }
+}
+
+#[tokio::test]
+async fn delay_from_the_commit_needs_a_transaction() {
+    let (cluster, _) = start(15).await;
+    let mut plain = message(TOPIC, "A", |system| system.set_message_type(MessageType::Normal));
+    plain.user_properties.insert("CHECKBACK_DELAY_MS".into(), "20000".into());
+    let response = send(&mut cluster.client("p").await, vec![plain]).await;
+    assert_eq!(code(&response.status), Code::IllegalMessagePropertyKey);
 }

@@ -47,6 +47,8 @@ pub(crate) enum TimerRejection {
     Malformed(String),
     #[error("delivery is requested in {requested_ms} ms, the limit is {limit_ms} ms (timerMaxDelaySec)")]
     TooFar { requested_ms: i64, limit_ms: i64 },
+    #[error("the delay from the commit is {requested_ms} ms, the limit is {limit_ms} ms (transactionMaxDelaySec)")]
+    TooFarFromCommit { requested_ms: i64, limit_ms: i64 },
     #[error(
         "[FLOW_CONTROL] {messages} messages are to be delivered in that slot already, the limit is {limit} \
          (timerCongestNumEachSlot); choose a time a slot earlier or later"
@@ -83,6 +85,22 @@ impl TimerAdmissionRules {
             return Err(TimerRejection::TooFar { requested_ms, limit_ms });
         }
         Ok(Some(UnixMillis((time - 1) / self.precision_ms * self.precision_ms)))
+    }
+
+    /// Checks the delay of a half message. It has its own limit, because inboxes count only other delays as age.
+    pub(crate) fn check_delay_from_commit(
+        self,
+        delay_ms: &str,
+        limit: Duration,
+        now: UnixMillis,
+    ) -> Result<(), TimerRejection> {
+        let rules = Self { max_delay: limit, ..self };
+        match rules.slot(DeliveryTime::InMillis(delay_ms), false, now) {
+            Err(TimerRejection::TooFar { requested_ms, limit_ms }) => {
+                Err(TimerRejection::TooFarFromCommit { requested_ms, limit_ms })
+            }
+            checked => checked.map(drop),
+        }
     }
 }
 
