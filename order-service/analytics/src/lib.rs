@@ -81,7 +81,9 @@ pub async fn open(context: ServiceContext, source_url: String) -> anyhow::Result
         .max_retries(max_retries)
         .max_batch(MAX_BATCH)
         .linger(Duration::ZERO)
-        .on_batch(ORDER_CHANGES, async move |batch| Box::pin(store::apply(&db, &feed_id, events::bodies(batch))).await);
+        .on_batch(ORDER_CHANGES, async move |batch| {
+            Ok(Box::pin(store::apply(&db, &feed_id, events::bodies(batch))).await?)
+        });
     service.add_task(consumer.run_until(service.shutdown()));
 
     Ok((service.with_router(http::api_router(ABOUT, routes(), app)), interruption))

@@ -15,8 +15,9 @@ use sea_orm::{
 /// How long a writer waits for the lock before the request fails.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// SQLite allows one writer. The other connections read.
-const MAX_CONNECTIONS: u32 = 8;
+/// Requests, handlers and the SDK's transactions share the pool. The orders' four consumers take up to twelve connections, which
+/// leaves eight for requests. Never use the pool while you hold a transaction: all holders could wait for each other.
+const MAX_CONNECTIONS: u32 = 20;
 
 /// How a connection fails whose server ends.
 const CONNECTION_ERRORS: [ErrorKind; 4] =

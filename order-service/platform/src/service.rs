@@ -12,7 +12,7 @@ use mq_net::Listener;
 use sea_orm::DatabaseConnection;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use txn_sdk::{AtLeastOnce, Consumer, DedupeKey, DeliveryMode, Inbox, NoHandler, ReceivedMessage, TxnProducer};
+use txn_sdk::{AtLeastOnce, Consumer, DedupeKey, DeliveryMode, Inbox, ReceivedMessage, TxnProducer};
 
 use crate::access::AccessControl;
 use crate::breaker::CircuitBreaker;
@@ -105,7 +105,7 @@ impl Service {
         &mut self,
         group: &'static str,
         describe: fn(DatabaseConnection, ReceivedMessage) -> F,
-    ) -> anyhow::Result<Consumer<Inbox<DatabaseConnection>, NoHandler>> {
+    ) -> anyhow::Result<Consumer<Inbox<DatabaseConnection>>> {
         let db = self.context.db.clone();
         let inbox = self.producer.as_ref().map_or_else(|| Inbox::new(db.clone()), Inbox::for_producer);
         // A republished event has a new message id, so the inbox compares the order's id.
@@ -121,7 +121,7 @@ impl Service {
         &mut self,
         group: &'static str,
         partner: Option<Arc<CircuitBreaker>>,
-    ) -> anyhow::Result<Consumer<AtLeastOnce, NoHandler>> {
+    ) -> anyhow::Result<Consumer<AtLeastOnce>> {
         let db = self.context.db.clone();
         let schema = self.readiness.schema;
         let consumer =
@@ -134,11 +134,7 @@ impl Service {
     }
 
     /// Gives a consumer the shop's batch settings, and adds it to the metrics and to the readiness check.
-    fn register<M: DeliveryMode>(
-        &mut self,
-        group: &'static str,
-        consumer: Consumer<M, NoHandler>,
-    ) -> anyhow::Result<Consumer<M, NoHandler>> {
+    fn register<M: DeliveryMode>(&mut self, group: &'static str, consumer: Consumer<M>) -> anyhow::Result<Consumer<M>> {
         consumer.register_metrics(&self.registry)?;
         self.readiness.consumers.push((group, consumer.counters()));
         let consumer = consumer.linger(LINGER).max_batch(MAX_BATCH).concurrency(CONCURRENCY);

@@ -35,18 +35,18 @@ pub const PUBLISHED_TOPICS: &[&str] = &[events::PARCEL_DUE, events::PARCEL_SENT]
 pub async fn open(context: ServiceContext, carrier: CarrierClient) -> anyhow::Result<Service> {
     let mut service = Service::open(&context, &schemas::LOGISTICS).await?;
     let txn = service.producer(GROUP, PUBLISHED_TOPICS).await?;
-    let [packing_clock, cancelling_clock, clock] = [(); 3].map(|()| context.clock.clone());
 
     let warehouse = service
         .event_consumer(GROUP, shipments::describe)?
-        .on_batch(events::tagged(&[tag::PAID]), async move |tx, batch| pack(tx, batch, packing_clock.now_ms()).await)
-        .on_batch(events::tagged(&[tag::REFUNDING, tag::REFUNDED]), async move |tx, batch| {
-            cancel(tx, batch, cancelling_clock.now_ms()).await
+        .with_state(Arc::new(context.clock.clone()))
+        .on_batch(events::tagged(&[tag::PAID]), async |clock, tx, batch| pack(tx, batch, clock.now_ms()).await)
+        .on_batch(events::tagged(&[tag::REFUNDING, tag::REFUNDED]), async |clock, tx, batch| {
+            cancel(tx, batch, clock.now_ms()).await
         });
     service.add_task(warehouse.run_until(service.shutdown()));
 
     let breaker = carrier.breaker();
-    let dispatcher = ParcelDispatcher { clock, txn, carrier };
+    let dispatcher = Arc::new(ParcelDispatcher { clock: context.clock.clone(), txn, carrier });
     let dispatching = service
         .idempotent_consumer(CARRIER_GROUP, Some(breaker.clone()))?
         .on_batch(events::PARCEL_DUE, async move |batch| dispatcher.dispatch(events::bodies(batch)).await);

@@ -28,21 +28,20 @@ pub const GROUP: &str = "notifications";
 pub async fn open(context: ServiceContext, provider: NotificationClient) -> anyhow::Result<Service> {
     let mut service = Service::open(&context, &schemas::NOTIFICATIONS).await?;
     let breaker = provider.breaker();
-    let [paid, shipped, refunded] =
-        [(); 3].map(|()| NoticeSender { db: context.db.clone(), provider: provider.clone() });
     // No transaction can include the provider, so there is no inbox. The provider recognises a repeated text by its key.
     let consumer = service
         .idempotent_consumer(GROUP, Some(breaker.clone()))?
         .in_order()
         .max_retries(context.max_retries)
-        .on_batch(events::tagged(&[tag::PAID]), async move |batch| {
-            paid.send(refund_flags::exclude_refunded(&paid.db, batch).await?).await
+        .with_state(Arc::new(NoticeSender { db: context.db.clone(), provider }))
+        .on_batch(events::tagged(&[tag::PAID]), async |sender, batch| {
+            sender.send(refund_flags::exclude_refunded(&sender.db, batch).await?).await
         })
-        .on_batch(events::tagged(&[tag::SHIPPED]), async move |batch| {
-            shipped.send(events::bodies::<OrderShipped>(batch)).await
+        .on_batch(events::tagged(&[tag::SHIPPED]), async |sender, batch| {
+            sender.send(events::bodies::<OrderShipped>(batch)).await
         })
-        .on_batch(events::tagged(&[tag::REFUNDED]), async move |batch| {
-            refunded.send(refund_flags::record(&refunded.db, batch).await?).await
+        .on_batch(events::tagged(&[tag::REFUNDED]), async |sender, batch| {
+            sender.send(refund_flags::record(&sender.db, batch).await?).await
         });
     service.add_task(consumer.run_until(service.shutdown()));
     Ok(service.with_router(http::api_router(ABOUT, routes(), context).layer(Extension(breaker))))

@@ -75,31 +75,33 @@ pub async fn open(context: ServiceContext, options: OrderServiceOptions) -> anyh
 }
 
 fn add_consumers(service: &mut Service, app: &AppState) -> anyhow::Result<()> {
-    let [buying, sending, closing, refunding] = [(); 4].map(|()| app.clone());
     let consumer = service
         .idempotent_consumer(PURCHASES_GROUP, None)?
         .linger(PURCHASE_LINGER)
-        .on_batch(events::SALE_PURCHASE, async move |batch| purchases::accept(&buying.orders, bodies(batch)).await);
+        .with_state(app.0.clone())
+        .on_batch(events::SALE_PURCHASE, async |app, batch| Ok(purchases::accept(&app.orders, bodies(batch)).await?));
     service.add_task(consumer.run_until(service.shutdown()));
 
     let consumer = service
         .idempotent_consumer(SHIPPING_GROUP, None)?
-        .on_batch(events::PARCEL_SENT, async move |batch| shipping::ship(&sending.orders, bodies(batch)).await);
+        .with_state(app.0.clone())
+        .on_batch(events::PARCEL_SENT, async |app, batch| Ok(shipping::ship(&app.orders, bodies(batch)).await?));
     service.add_task(consumer.run_until(service.shutdown()));
 
     let consumer = service
         .idempotent_consumer(PAYMENTS_GROUP, None)?
-        .on_batch(events::ORDER_CLOSE_DUE, async move |batch| {
-            closer::close_unpaid(&closing.orders, bodies(batch)).await
+        .with_state(app.0.clone())
+        .on_batch(events::ORDER_CLOSE_DUE, async |app, batch| {
+            Ok(closer::close_unpaid(&app.orders, bodies(batch)).await?)
         })
-        .on_batch(events::REFUND_DUE, async move |batch| refunds::execute(&refunding.orders, bodies(batch)).await);
+        .on_batch(events::REFUND_DUE, async |app, batch| Ok(refunds::execute(&app.orders, bodies(batch)).await?));
     service.add_task(consumer.run_until(service.shutdown()));
 
-    let clock = app.orders.clock.clone();
     let consumer = service
         .event_consumer(COUPONS_GROUP, coupons::describe)?
-        .on_batch(events::tagged(&[tag::PAID]), async move |tx, batch| {
-            coupons::issue(tx, bodies(batch), clock.now_ms()).await
+        .with_state(app.0.clone())
+        .on_batch(events::tagged(&[tag::PAID]), async |app, tx, batch| {
+            Ok(coupons::issue(tx, bodies(batch), app.orders.clock.now_ms()).await?)
         });
     service.add_task(consumer.run_until(service.shutdown()));
     Ok(())

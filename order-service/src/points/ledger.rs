@@ -61,7 +61,7 @@ pub struct PointsTotals {
 }
 
 /// Gives each buyer the points of the order.
-pub(super) async fn credit(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>) -> Result<(), DbErr> {
+pub(super) async fn credit(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>) -> anyhow::Result<()> {
     let payments = refund_flags::exclude_refunded(tx, batch).await?;
     let entries = payments.into_iter().map(|paid| Model {
         id: Uuid::now_v7().to_string(),
@@ -71,11 +71,11 @@ pub(super) async fn credit(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>) -> 
         points: paid.amount_minor / POINT_MINOR,
         since_ms: paid.paid_ms,
     });
-    database::insert_all::<ActiveModel>(tx, entries.collect()).await
+    Ok(database::insert_all::<ActiveModel>(tx, entries.collect()).await?)
 }
 
 /// Takes back the points that each order has earned.
-pub(super) async fn debit(tx: &mut Transaction, batch: Vec<Msg<OrderRefund>>) -> Result<(), DbErr> {
+pub(super) async fn debit(tx: &mut Transaction, batch: Vec<Msg<OrderRefund>>) -> anyhow::Result<()> {
     let mut entries = Vec::new();
     for OrderRefund { order_id, user_id, at_ms: since_ms, .. } in refund_flags::record(tx, batch).await? {
         // On MySQL only a locking read sees a payment that this refund has just waited for.
@@ -84,7 +84,7 @@ pub(super) async fn debit(tx: &mut Transaction, batch: Vec<Msg<OrderRefund>>) ->
         let id = Uuid::now_v7().to_string();
         entries.push(Model { id, order_id, reason: PointsReason::Refunded, user_id, points, since_ms });
     }
-    database::insert_all::<ActiveModel>(tx, entries).await
+    Ok(database::insert_all::<ActiveModel>(tx, entries).await?)
 }
 
 /// Describes for `mq explain` what a message changed.

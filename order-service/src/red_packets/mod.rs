@@ -40,7 +40,7 @@ pub async fn open(context: ServiceContext, lifetime: Duration) -> anyhow::Result
 
     let expiring = service
         .idempotent_consumer(EXPIRY_GROUP, None)?
-        .on_batch(events::PACKET_DUE, async move |batch| packets::expire(&db, events::bodies(batch)).await);
+        .on_batch(events::PACKET_DUE, async move |batch| Ok(packets::expire(&db, events::bodies(batch)).await?));
     service.add_task(expiring.run_until(service.shutdown()));
 
     Ok(service.with_router(http::api_router(routes::ABOUT, routes::routes(), context)))

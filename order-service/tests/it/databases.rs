@@ -246,7 +246,7 @@ async fn event_uses_no_retry_while_the_database_is_read_only() {
         service.idempotent_consumer("test-outage", None).unwrap().on("EVENT", async move |_: txn_sdk::Msg<Value>| {
             let result = db.execute_unprepared("DELETE FROM orders").await.map(drop);
             log.send_modify(|successes| successes.push(result.is_ok()));
-            result
+            Ok(result?)
         });
     tokio::spawn(consumer.run_until(service.shutdown()));
     eventually("a second attempt", async || successes.borrow().starts_with(&[false, false])).await;

@@ -111,7 +111,8 @@ impl FlashSaleService {
                 })
                 .on_batch(events::RESERVATION_ENDED, async move |batch| {
                     let scripts = events::bodies(batch).into_iter().map(|end| settle(settled_gate.clone(), end));
-                    try_join_all(scripts).await.map(drop)
+                    try_join_all(scripts).await?;
+                    Ok(())
                 });
             let registry = Registry::new();
             settling.register_metrics(&registry)?;

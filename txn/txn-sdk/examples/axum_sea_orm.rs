@@ -63,8 +63,8 @@ async fn pay(txn: &ShopProducer, order: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn issue_packet(tx: &mut Transaction<DatabaseConnection>, paid: Msg<i64>) -> Result<(), DbErr> {
-    insert(tx, "INSERT INTO packets VALUES (?)", paid.body).await
+async fn issue_packet(tx: &mut Transaction<DatabaseConnection>, paid: Msg<i64>) -> anyhow::Result<()> {
+    Ok(insert(tx, "INSERT INTO packets VALUES (?)", paid.body).await?)
 }
 
 async fn insert(tx: &impl ConnectionTrait, sql: &'static str, order: i64) -> Result<(), DbErr> {

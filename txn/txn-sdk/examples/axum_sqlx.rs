@@ -35,8 +35,8 @@ async fn pay(txn: &TxnProducer<SqlitePool>, order: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn issue_packet(tx: &mut Transaction<SqlitePool>, paid: Msg<i64>) -> sqlx::Result<()> {
-    sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body).execute(&mut **tx).await.map(drop)
+async fn issue_packet(tx: &mut Transaction<SqlitePool>, paid: Msg<i64>) -> anyhow::Result<()> {
+    Ok(sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body).execute(&mut **tx).await.map(drop)?)
 }
 
 async fn post_payment(State(txn): State<TxnProducer<SqlitePool>>, Path(order): Path<i64>) -> (StatusCode, String) {

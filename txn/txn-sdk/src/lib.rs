@@ -6,7 +6,7 @@
 //! # use txn_sdk::{CommitError, Consumer, Inbox, Message, Msg, TxnProducer};
 //! # #[derive(serde::Deserialize, serde::Serialize)] struct OrderPaid { order: i64 }
 //! # async fn insert_payment(tx: &mut SqliteConnection, order: i64) -> sqlx::Result<()> { Ok(()) }
-//! # async fn issue_red_packet(tx: &mut SqliteConnection, order: i64) -> sqlx::Result<()> { Ok(()) }
+//! # async fn issue_red_packet(tx: &mut SqliteConnection, order: i64) -> anyhow::Result<()> { Ok(()) }
 //! # async fn example(order: i64) -> Result<(), Box<dyn std::error::Error>> {
 //! let db = SqlitePool::connect("sqlite://shop.db?mode=rwc").await?; // or MySqlPool, PgPool, sea-orm
 //! let txn = TxnProducer::connect("127.0.0.1:9876", &db, "order-service", ["ORDER_PAID"]).await?;
@@ -52,7 +52,7 @@
 //! | [`ConsumerBuilder::at_least_once`] | if the handler calls a partner or Redis |
 //!
 //! Both kinds of [`Consumer`] take single messages or batches, [select tags](Subscription::tags), and can keep
-//! [the order of commits](Consumer::in_order).
+//! [the order of commits](Consumer::in_order). [`Consumer`] shows a whole service with its state, a timer and a test.
 //!
 //! # What is promised, and what is not
 //!
@@ -127,7 +127,7 @@ mod trace;
 pub use checker::{CheckedDatabase, CheckedDatabaseOptions, CheckedDatabaseStatus, TxnChecker};
 pub use consumer::{
     AtLeastOnce, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryMode, DeliveryResult,
-    HandlerError, HandlerList, Handlers, Inbox, InboxError, InboxReader, Msg, NoHandler, Subscription,
+    HandlerResult, Inbox, InboxError, InboxReader, Msg, RawBody, Subscription,
 };
 #[cfg(feature = "sea-orm")]
 pub use database::SeaOrmTransaction;

@@ -22,9 +22,9 @@ pub(crate) async fn run(broker: &TestBroker, db: SqlitePool) -> Result<()> {
     tx.commit().await?;
 
     let consumer = Consumer::builder(broker.name_servers()).group("closer").at_least_once();
-    let consumer = consumer.on("PAYMENT_DUE", async |due: Msg<i64>| {
+    let consumer = consumer.on("PAYMENT_DUE", async move |due: Msg<i64>| {
         println!("order {} is due; two seconds have passed: {}", due.body, before_commit.elapsed() >= delay);
-        anyhow::Ok(())
+        Ok(())
     });
     let shutdown = until_handled(consumer.counters(), 1);
     consumer.run_until(shutdown).await?;

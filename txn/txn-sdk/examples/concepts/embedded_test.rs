@@ -20,7 +20,8 @@ pub(crate) async fn run(broker: &TestBroker, db: SqlitePool) -> Result<()> {
 
     let consumer = Consumer::builder(broker.name_servers()).group("red-packets").inbox(Inbox::new(db.clone()));
     let consumer = consumer.on("ORDER_PAID", async |tx, paid: Msg<i64>| {
-        sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body).execute(&mut **tx).await.map(drop)
+        sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body).execute(&mut **tx).await?;
+        Ok(())
     });
     consumer.prepare().await?;
     println!("first delivery: {:?}", consumer.deliver(published[0].clone()).await);

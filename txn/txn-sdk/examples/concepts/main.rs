@@ -16,6 +16,7 @@ mod own_transaction;
 mod partner_call;
 mod publish;
 mod publishing_handler;
+mod sea_orm_builder;
 
 use std::time::Duration;
 
@@ -41,6 +42,7 @@ async fn main() -> Result<()> {
         "publishing_handler" => publishing_handler::run(&broker, db).await,
         "partner_call" => partner_call::run(&broker, db).await,
         "embedded_test" => embedded_test::run(&broker, db).await,
+        "sea_orm_builder" => sea_orm_builder::run(&broker, db).await,
         _ => bail!("name a file of examples/concepts without its extension, such as `publish`"),
     }
 }

@@ -6,6 +6,7 @@
 //! ```
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use mq_embedded::TestBroker;
@@ -21,11 +22,11 @@ pub(crate) async fn run(broker: &TestBroker, db: SqlitePool) -> Result<()> {
     tx.publish(Message::json("ORDER_PAID", &7))?;
     tx.commit().await?;
 
-    let provider = TextProvider::default();
+    let provider = Arc::new(TextProvider::default());
     let consumer = Consumer::builder(broker.name_servers())
         .group("texts")
         .at_least_once()
-        .on("ORDER_PAID", async |paid: Msg<i64>| provider.send(&paid.idempotency_key(), paid.body).await);
+        .on("ORDER_PAID", async move |paid: Msg<i64>| provider.send(&paid.idempotency_key(), paid.body).await);
     let shutdown = until_handled(consumer.counters(), 1);
     consumer.run_until(shutdown).await?;
     txn.shutdown().await;

@@ -1,6 +1,7 @@
 //! Recognises deadlocks and serialization failures. The message is not at fault, so the inbox runs its transaction
 //! again.
 
+use std::error::Error;
 use std::time::Duration;
 
 use super::{HandlerError, InboxError, mode::DeliveryError};
@@ -13,10 +14,6 @@ pub(super) const MAX_RETRIES: u32 = 20;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-/// A handler's error is only a text. sqlx prints the message of PostgreSQL, and the number and SQLSTATE of MySQL.
-const ERROR_TEXTS: [&str; 5] =
-    ["could not serialize access", "deadlock detected", "1213 (40001)", "1020 (HY000)", "Lock deadlock"];
-
 pub(super) fn is_conflict(error: &DeliveryError, dialect: &Dialect) -> bool {
     match error {
         DeliveryError::Inbox(InboxError::Database(cause))
@@ -24,11 +21,27 @@ pub(super) fn is_conflict(error: &DeliveryError, dialect: &Dialect) -> bool {
             error: CommitError::RolledBack(TxnError::Database(cause) | TxnError::CommitRejected(cause)),
             ..
         } => cause.is_conflict(dialect),
-        DeliveryError::Handler { error: HandlerError::Failed(text), lost_connection: false } => {
-            ERROR_TEXTS.into_iter().any(|known| text.contains(known))
+        DeliveryError::Handler { error: HandlerError::Failed(error), lost_connection: false } => {
+            error.chain().filter_map(server_error).any(dialect.is_conflict)
         }
         _ => false,
     }
+}
+
+/// Looks for the innermost types, because `#[error(transparent)]` and boxes hide `sqlx::Error` and `DbErr` from a downcast.
+fn server_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e dyn sqlx::error::DatabaseError> {
+    // These errors of sea-orm do not report their sources.
+    #[cfg(feature = "sea-orm")]
+    {
+        use sea_orm::TransactionError::{self, Connection, Transaction};
+        if let Some(Connection(cause) | Transaction(cause)) = error.downcast_ref::<TransactionError<sea_orm::DbErr>>() {
+            return server_error(cause.source()?);
+        }
+        if let Some(sea_orm::RuntimeErr::SqlxError(cause)) = error.downcast_ref() {
+            return cause.as_database_error();
+        }
+    }
+    Some(&**error.downcast_ref::<Box<dyn sqlx::error::DatabaseError>>()?)
 }
 
 /// The pause is random, so that the transactions do not meet again.

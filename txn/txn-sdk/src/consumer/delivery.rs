@@ -10,7 +10,7 @@ use mq_client::{MessageQueue, ReceivedMessage, property};
 use tracing::Instrument;
 
 use super::mode::{DeliveryError, DeliveryMode};
-use super::{Consumer, DeliveryResult, Handlers, InboxError, identity::InboxMatch};
+use super::{Consumer, DeliveryResult, InboxError, identity::InboxMatch};
 use crate::trace;
 
 /// A message fails once it has lost this many connections in a row. The database has accepted its inbox row each time, so
@@ -63,7 +63,7 @@ fn remove_messages(parts: &mut VecDeque<Vec<usize>>, mut must_wait: impl FnMut(u
     });
 }
 
-impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
+impl<M: DeliveryMode, S> Consumer<M, S> {
     /// Handles messages that have arrived together, as [`Consumer::deliver`] handles one. Consecutive messages for one
     /// batch handler and shard share a call. Returns one result for each message, in the same order.
     pub async fn deliver_batch(&self, messages: Vec<ReceivedMessage>) -> Vec<DeliveryResult> {
@@ -164,7 +164,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         let result = match self.subscriptions.handler(first) {
             Ok(position) => {
                 let processing = mq_process::catch_async(
-                    self.mode.process(&self.group, &self.handlers, position, shard, batch).instrument(spans[0].clone()),
+                    self.mode.process(&self.group, &self.handlers[position], shard, batch).instrument(spans[0].clone()),
                 );
                 tokio::select! {
                     biased;

@@ -1,19 +1,15 @@
 //! The consumer with an inbox. Each message changes the database exactly once, because its inbox row and its effect share a
 //! transaction.
 
-use std::{fmt::Display, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use mq_client::{PushConsumerBuilder, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
-use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use super::mode::{DeliveryError, DeliveryMode};
-use super::{
-    Consumer, ConsumerCounters, DeliveryResult, HandlerError, HandlerList, Handlers, Inbox, InboxError, Msg,
-    Subscription,
-};
+use super::mode::{DeliveryBackend, DeliveryError};
+use super::{BoxedHandler, Consumer, ConsumerCounters, DeliveryResult, HandlerError, Inbox, InboxError};
 use super::{
     admission::new_messages, availability, conflict, horizon::InboxCleaner, identity::InboxMatch, shard::InboxShard,
 };
@@ -24,47 +20,7 @@ use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
 /// How long a rollback may wait behind a statement that the handler has abandoned.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[allow(clippy::type_complexity, reason = "callers do not name the list of handlers")]
-impl<D: Database, H: Handlers<Inbox<D>>> Consumer<Inbox<D>, H> {
-    /// Handles the messages of a topic, or those with [certain tags](Subscription::tags).
-    ///
-    /// `handler` gets the open transaction and the message; when it returns `Ok` its
-    /// effect is committed together with the inbox row and the message is acknowledged. On an error nothing is written,
-    /// and the message comes again after a growing delay, at last (see [`Consumer::max_retries`]) to the dead-letter topic.
-    ///
-    /// The handler may [publish](Transaction::publish) if the inbox was made with [`Inbox::for_producer`]. Such a message is
-    /// published once, however often the handled one is delivered.
-    pub fn on<F, T, E>(
-        self,
-        subscription: impl Into<Subscription>,
-        handler: F,
-    ) -> Consumer<Inbox<D>, HandlerList<F, Msg<T>, E, H>>
-    where
-        F: for<'t> AsyncFn(&'t mut Transaction<D>, Msg<T>) -> Result<(), E>,
-        T: DeserializeOwned,
-        E: Display,
-    {
-        self.with_handler(subscription.into(), handler)
-    }
-
-    /// Handles the messages of a topic in batches, each in one transaction. Otherwise it works like `on`.
-    ///
-    /// `handler` gets 1 to [`max_batch`](Self::max_batch) new messages. Set [`linger`](Self::linger) to wait for more.
-    /// If it fails, the batch is rolled back and split until the bad message is alone. Only that message uses a retry.
-    /// With [`in_order`](Self::in_order), a batch may have several keys, and has the messages of each key in their order.
-    pub fn on_batch<F, T, E>(
-        self,
-        subscription: impl Into<Subscription>,
-        handler: F,
-    ) -> Consumer<Inbox<D>, HandlerList<F, Vec<Msg<T>>, E, H>>
-    where
-        F: for<'t> AsyncFn(&'t mut Transaction<D>, Vec<Msg<T>>) -> Result<(), E>,
-        T: DeserializeOwned,
-        E: Display,
-    {
-        self.with_handler(subscription.into(), handler)
-    }
-
+impl<D: Database, S> Consumer<Inbox<D>, S> {
     /// Creates or migrates the tables, and stores the group's [retention](Inbox::retention) for a checker on this database.
     /// [`Consumer::run_until`] does it too.
     ///
@@ -97,7 +53,7 @@ impl<D: Database, H: Handlers<Inbox<D>>> Consumer<Inbox<D>, H> {
     }
 }
 
-impl<D: Database> DeliveryMode for Inbox<D> {
+impl<D: Database> DeliveryBackend for Inbox<D> {
     type Context = Transaction<D>;
     const DEPENDENCY: &'static str = "the database";
 
@@ -140,11 +96,10 @@ impl<D: Database> DeliveryMode for Inbox<D> {
         }))
     }
 
-    async fn process<H: Handlers<Self>>(
+    async fn process(
         &self,
         group: &str,
-        handlers: &H,
-        position: usize,
+        handler: &BoxedHandler<Transaction<D>>,
         shard: usize,
         batch: &[&ReceivedMessage],
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
@@ -153,7 +108,7 @@ impl<D: Database> DeliveryMode for Inbox<D> {
         let dialect = shard.database().map_err(InboxError::Database)?.dialect();
         let mut retries = 0;
         let matches = loop {
-            match Box::pin(self.run_transaction(group, handlers, position, shard, batch)).await {
+            match Box::pin(self.run_transaction(group, handler, shard, batch)).await {
                 Err(error) if retries < conflict::MAX_RETRIES && conflict::is_conflict(&error, dialect) => {}
                 result => break result?,
             }
@@ -166,11 +121,10 @@ impl<D: Database> DeliveryMode for Inbox<D> {
 }
 
 impl<D: Database> Inbox<D> {
-    async fn run_transaction<H: Handlers<Self>>(
+    async fn run_transaction(
         &self,
         group: &str,
-        handlers: &H,
-        position: usize,
+        handler: &BoxedHandler<Transaction<D>>,
         shard: &InboxShard<D>,
         batch: &[&ReceivedMessage],
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
@@ -183,17 +137,16 @@ impl<D: Database> Inbox<D> {
             if new.len() < batch.len() && new.iter().all(|message| message.repeats) {
                 Box::pin(write_barrier::<D>(&mut work.tx)).await.map_err(InboxError::Database)?;
             }
-            shard.run_handler(handlers, position, work, new).await?;
+            shard.run_handler(handler, work, new).await?;
         }
         Ok(matches)
     }
 }
 
 impl<D: Database> InboxShard<D> {
-    async fn run_handler<H: Handlers<Inbox<D>>>(
+    async fn run_handler(
         &self,
-        handlers: &H,
-        position: usize,
+        handler: &BoxedHandler<Transaction<D>>,
         work: UserTransaction<D>,
         messages: Vec<ReceivedMessage>,
     ) -> Result<(), DeliveryError> {
@@ -203,11 +156,11 @@ impl<D: Database> InboxShard<D> {
         let mut effect = Transaction::for_handler(work, self.producer.clone());
         let handled = tokio::select! {
             biased;
-            handled = handlers.call(position, &mut effect, messages) => handled,
-            () = session.lost_in_handler() => Err(HandlerError::Failed(DatabaseError::ConnectionLost.to_string())),
+            handled = (handler.0)(&mut effect, messages) => handled,
+            () = session.lost_in_handler() => Err(HandlerError::Failed(DatabaseError::ConnectionLost.into())),
         };
         if let Err(error) = handled {
-            // The handler's error is only a text, so the rollback has to show whether the connection is alive.
+            // The handler's error may come from another connection, so the rollback has to show whether the connection is alive.
             let rollback = tokio::time::timeout(ROLLBACK_TIMEOUT, Box::pin(effect.try_rollback())).await;
             let lost_connection =
                 session.is_discarded() || matches!(rollback, Ok(Err(cause)) if cause.is_outage(dialect));

@@ -1,17 +1,21 @@
-//! The handlers of a consumer, stored as a type-level list. This lets the compiler infer that a spawned consumer is
-//! `Send`. A `Vec` of boxed async closures could not promise that.
+//! What a handler gets and returns. Handlers are boxed, so that a consumer's type does not depend on them.
 
-use std::{fmt::Display, marker::PhantomData};
+use std::sync::Arc;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use mq_client::{ReceivedMessage, property};
 use mq_protocol::fingerprint::inbox_fingerprint;
 use serde::de::DeserializeOwned;
 
-use super::{AtLeastOnce, DeliveryMode, Inbox};
+use super::{AtLeastOnce, Consumer, DeliveryMode, Inbox, Subscription};
 use crate::database::Database;
 use crate::producer::Transaction;
 
-/// A message with its body read as JSON.
+/// What a handler returns. `?` converts other errors, so wrap a call that returns `sqlx::Result` as `Ok(call().await?)`.
+pub type HandlerResult = anyhow::Result<()>;
+
+/// A message with its body read as JSON, or with its [`RawBody`].
 #[derive(Clone, Debug)]
 pub struct Msg<T> {
     /// The deserialized body.
@@ -32,134 +36,128 @@ impl<T> Msg<T> {
     }
 }
 
-/// Why a handler did not take a message.
+/// A body as it was sent. Take a `Msg<RawBody>` to decode another format than JSON, such as Protobuf.
+#[derive(Clone, Debug)]
+pub struct RawBody(pub Bytes);
+
+#[diagnostic::on_unimplemented(note = "derive `serde::Deserialize` for a body in JSON, or take `Msg<RawBody>`")]
+pub trait FromBody: Sized + Send + 'static {
+    fn decode(message: ReceivedMessage) -> serde_json::Result<Msg<Self>>;
+}
+
+impl<T: DeserializeOwned + Send + 'static> FromBody for T {
+    fn decode(message: ReceivedMessage) -> serde_json::Result<Msg<Self>> {
+        Ok(Msg { body: message.json()?, message })
+    }
+}
+
+impl FromBody for RawBody {
+    fn decode(message: ReceivedMessage) -> serde_json::Result<Msg<Self>> {
+        Ok(Msg { body: Self(message.body.clone()), message })
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum HandlerError {
-    /// The consumer has no handler for this topic and tag.
     #[error("no handler for topic {topic} and tag {tag:?}")]
-    NoHandler {
-        /// The message's topic.
-        topic: String,
-        /// The message's tag, which may be empty.
-        tag: String,
-    },
-    /// The body is not JSON of the handler's type. The handler did not run.
+    NoHandler { topic: String, tag: String },
     #[error("the body is not what the handler expects: {0}")]
     Body(#[from] serde_json::Error),
-    /// The handler returned an error with this text.
-    #[error("the handler failed: {0}")]
-    Failed(String),
+    #[error("the handler failed: {}", with_causes(.0))]
+    Failed(anyhow::Error),
 }
 
-/// The handlers of a [`Consumer`](super::Consumer). The trait is sealed: each call of `on` or `on_batch` adds one.
-pub trait Handlers<M: DeliveryMode>: sealed::Sealed {
-    /// Calls the handler that was added at this position. Only a batch handler may get several messages.
-    #[doc(hidden)]
-    #[allow(async_fn_in_trait, reason = "Send is inferred where the consumer is spawned, from the concrete list")]
-    async fn call(
-        &self,
-        position: usize,
-        context: &mut M::Context,
-        messages: Vec<ReceivedMessage>,
-    ) -> Result<(), HandlerError>;
+/// Prints each cause once. The errors of sqlx and sea-orm have their source in their own text.
+fn with_causes(error: &anyhow::Error) -> String {
+    let mut texts: Vec<_> = error.chain().map(ToString::to_string).collect();
+    texts.dedup_by(|cause, outer| outer.contains(cause.as_str()));
+    texts.join(": ")
 }
 
-mod sealed {
-    pub trait Sealed {}
-    impl Sealed for super::NoHandler {}
-    impl<F, A, E, R> Sealed for super::HandlerList<F, A, E, R> {}
+/// Names a handler's future, so that it must be `Send`. `AsyncFnOnce` cannot say that, but it infers a closure's arguments.
+pub trait HandlerFn<'t, Arguments>: Clone + Send + Sync + 'static {
+    fn start(self, arguments: Arguments) -> BoxFuture<'t, HandlerResult>;
 }
 
-/// The empty list of handlers.
-#[derive(Debug)]
-pub struct NoHandler;
-
-/// One node of the handler list. The handler `F` takes `A` and fails with `E`. `R` lists the handlers added before it.
-pub struct HandlerList<F, A, E, R> {
-    pub(super) position: usize,
-    pub(super) handler: F,
-    pub(super) rest: R,
-    pub(super) signature: PhantomData<fn() -> (A, E)>,
-}
-
-impl<M: DeliveryMode> Handlers<M> for NoHandler {
-    async fn call(&self, _: usize, _: &mut M::Context, _: Vec<ReceivedMessage>) -> Result<(), HandlerError> {
-        unreachable!("each subscription has a handler")
-    }
-}
-
-impl<D, F, A, E, R> Handlers<Inbox<D>> for HandlerList<F, A, E, R>
-where
-    D: Database,
-    F: for<'t> AsyncFn(&'t mut Transaction<D>, A) -> Result<(), E>,
-    A: HandlerArgument,
-    E: Display,
-    R: Handlers<Inbox<D>>,
-{
-    async fn call(
-        &self,
-        position: usize,
-        tx: &mut Transaction<D>,
-        messages: Vec<ReceivedMessage>,
-    ) -> Result<(), HandlerError> {
-        if position != self.position {
-            return self.rest.call(position, tx, messages).await;
+macro_rules! impl_handler_fn {
+    ($($value:ident: $type:ident),+) => {
+        impl<'t, F, Fut, $($type),+> HandlerFn<'t, ($($type,)+)> for F
+        where
+            F: FnOnce($($type),+) -> Fut + Clone + Send + Sync + 'static,
+            Fut: Future<Output = HandlerResult> + Send + 't,
+        {
+            fn start(self, ($($value,)+): ($($type,)+)) -> BoxFuture<'t, HandlerResult> {
+                Box::pin(self($($value),+))
+            }
         }
-        let argument = A::parse(messages)?;
-        (self.handler)(tx, argument).await.map_err(failure)
+    };
+}
+impl_handler_fn!(a: A);
+impl_handler_fn!(a: A, b: B);
+impl_handler_fn!(a: A, b: B, c: C);
+
+/// A handler with its state and its decoder. `C` is its transaction, or `()`.
+pub struct BoxedHandler<C>(pub(super) Box<HandlerCall<C>>);
+
+type HandlerCall<C> = dyn Fn(&mut C, Vec<ReceivedMessage>) -> BoxFuture<'_, Result<(), HandlerError>> + Send + Sync;
+
+impl<M: DeliveryMode, S: Clone + Send + Sync + 'static> Consumer<M, S> {
+    fn with_handler<T: FromBody, F>(mut self, subscription: Subscription, takes_batches: bool, start: F) -> Self
+    where
+        F: for<'t> FnOnce(&'t S, &'t mut M::Context, Vec<Msg<T>>) -> BoxFuture<'t, HandlerResult>,
+        F: Clone + Send + Sync + 'static,
+    {
+        let state = self.state.clone();
+        self.subscriptions.add(subscription, takes_batches);
+        self.handlers.push(BoxedHandler(Box::new(move |context, messages| {
+            let state = state.clone();
+            let start = start.clone();
+            let batch: Result<Vec<_>, _> = messages.into_iter().map(T::decode).collect();
+            Box::pin(async move { start(&state, context, batch?).await.map_err(HandlerError::Failed) })
+        })));
+        self
     }
 }
 
-impl<F, A, E, R> Handlers<AtLeastOnce> for HandlerList<F, A, E, R>
-where
-    F: AsyncFn(A) -> Result<(), E>,
-    A: HandlerArgument,
-    E: Display,
-    R: Handlers<AtLeastOnce>,
-{
-    async fn call(
-        &self,
-        position: usize,
-        context: &mut (),
-        messages: Vec<ReceivedMessage>,
-    ) -> Result<(), HandlerError> {
-        if position != self.position {
-            return self.rest.call(position, context, messages).await;
+/// Defines `on` and `on_batch` for handlers that take these arguments before their messages.
+macro_rules! handler_methods {
+    (|$state:pat_param, $context:pat_param| $($value:expr => $type:ty),*) => {
+        /// Handles the messages of a topic, or those with [certain tags](Subscription::tags). `Ok` acknowledges the message.
+        /// After an error or a panic it is [retried](Consumer::max_retries). [`Consumer`] shows how to write a handler.
+        pub fn on<T: FromBody, F>(self, subscription: impl Into<Subscription>, handler: F) -> Self
+        where
+            F: for<'t> AsyncFnOnce($($type,)* Msg<T>) -> HandlerResult + for<'t> HandlerFn<'t, ($($type,)* Msg<T>,)>,
+        {
+            self.with_handler::<T, _>(subscription.into(), false, move |$state, $context, mut batch| {
+                handler.start(($($value,)* batch.remove(0),))
+            })
         }
-        let argument = A::parse(messages)?;
-        (self.handler)(argument).await.map_err(failure)
-    }
+
+        /// Handles 1 to [`max_batch`](Consumer::max_batch) messages in one call, and with an inbox in one transaction. Set
+        /// [`linger`](Consumer::linger) to wait for more. A failed batch is split until the bad message is alone, so the handler
+        /// gets the others again. Only the bad message uses a retry. [In order](Consumer::in_order), a batch may have several keys.
+        pub fn on_batch<T: FromBody, F>(self, subscription: impl Into<Subscription>, handler: F) -> Self
+        where
+            F: for<'t> AsyncFnOnce($($type,)* Vec<Msg<T>>) -> HandlerResult,
+            F: for<'t> HandlerFn<'t, ($($type,)* Vec<Msg<T>>,)>,
+        {
+            self.with_handler(subscription.into(), true, move |$state, $context, batch| handler.start(($($value,)* batch,)))
+        }
+    };
 }
 
-fn failure(error: impl Display) -> HandlerError {
-    HandlerError::Failed(error.to_string())
+impl<D: Database> Consumer<Inbox<D>> {
+    handler_methods!(|(), tx| tx => &'t mut Transaction<D>);
 }
 
-/// What a handler gets: one message or a batch.
-pub(super) trait HandlerArgument: Sized {
-    const IS_BATCH: bool;
-
-    fn parse(messages: Vec<ReceivedMessage>) -> Result<Self, HandlerError>;
+impl<D: Database, S: Send + Sync + 'static> Consumer<Inbox<D>, Arc<S>> {
+    handler_methods!(|state, tx| &**state => &'t S, tx => &'t mut Transaction<D>);
 }
 
-impl<T: DeserializeOwned> HandlerArgument for Msg<T> {
-    const IS_BATCH: bool = false;
-
-    fn parse(messages: Vec<ReceivedMessage>) -> Result<Self, HandlerError> {
-        let [message] = messages.try_into().expect("only a batch handler gets several messages");
-        parse(message)
-    }
+impl Consumer<AtLeastOnce> {
+    handler_methods!(|(), ()|);
 }
 
-impl<T: DeserializeOwned> HandlerArgument for Vec<Msg<T>> {
-    const IS_BATCH: bool = true;
-
-    fn parse(messages: Vec<ReceivedMessage>) -> Result<Self, HandlerError> {
-        messages.into_iter().map(parse).collect()
-    }
-}
-
-fn parse<T: DeserializeOwned>(message: ReceivedMessage) -> Result<Msg<T>, HandlerError> {
-    Ok(Msg { body: message.json()?, message })
+impl<S: Send + Sync + 'static> Consumer<AtLeastOnce, Arc<S>> {
+    handler_methods!(|state, ()| &**state => &'t S);
 }

@@ -19,7 +19,7 @@ mod shard;
 mod subscription;
 mod suspects;
 
-use std::{marker::PhantomData, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use mq_client::{ReceivedMessage, SecurityOptions};
 
@@ -27,8 +27,8 @@ use crate::database::Database;
 use crate::metrics::{MetricSample, TxnCounters};
 pub use at_least_once::AtLeastOnce;
 use availability::ShardAvailability;
-use handlers::HandlerArgument;
-pub use handlers::{HandlerError, HandlerList, Handlers, Msg, NoHandler};
+use handlers::{BoxedHandler, HandlerError};
+pub use handlers::{HandlerResult, Msg, RawBody};
 pub use identity::DedupeKey;
 pub use inbox::{Inbox, InboxError, InboxReader};
 pub use mode::DeliveryMode;
@@ -69,25 +69,26 @@ impl ConsumerBuilder {
     }
 
     /// Handlers write to the database of `inbox`, which lets each message have its effect once.
-    pub fn inbox<D: Database>(self, inbox: Inbox<D>) -> Consumer<Inbox<D>, NoHandler> {
+    pub fn inbox<D: Database>(self, inbox: Inbox<D>) -> Consumer<Inbox<D>> {
         self.with_mode(inbox)
     }
 
     /// Handlers get no transaction, and may get a message more than once. Use it to call a partner or Redis: see [`AtLeastOnce`].
-    pub fn at_least_once(self) -> Consumer<AtLeastOnce, NoHandler> {
+    pub fn at_least_once(self) -> Consumer<AtLeastOnce> {
         self.with_mode(AtLeastOnce { outage_probe: None })
     }
 
-    fn with_mode<M: DeliveryMode>(self, mode: M) -> Consumer<M, NoHandler> {
+    fn with_mode<M: DeliveryMode>(self, mode: M) -> Consumer<M> {
         let Self { name_servers, security, group } = self;
         Consumer {
-            name_servers,
-            security,
             group,
             shards: (0..mode.shard_count()).map(|_| ShardAvailability::default()).collect(),
             mode,
-            handlers: NoHandler,
+            state: (),
+            handlers: Vec::new(),
             options: ConsumerOptions {
+                name_servers,
+                security,
                 concurrency: DEFAULT_CONCURRENCY,
                 max_batch: DEFAULT_MAX_BATCH,
                 linger: Duration::ZERO,
@@ -103,19 +104,24 @@ impl ConsumerBuilder {
     }
 }
 
-/// Passes the messages of a consumer group to typed handlers. `M` is its guarantee, and `H` the list of its handlers.
+/// Passes the messages of a consumer group to typed handlers. `M` is its guarantee, and `S` its [state](Self::with_state).
 ///
 /// | builder | handler | guarantee |
 /// |---|---|---|
 /// | [`inbox`](ConsumerBuilder::inbox) | `async \|tx, message\|` | What the handler does in `tx` happens exactly once |
 /// | [`at_least_once`](ConsumerBuilder::at_least_once) | `async \|message\|` | The handler runs at least once |
+///
+/// A handler is an async function or closure that returns a [`HandlerResult`]. As in axum, it must be `Send` and `'static`, and each
+/// call gets a clone of it. A slow handler is not cancelled. With [`Inbox::for_producer`], it may [publish](crate::Transaction::publish).
+///
+#[doc = concat!("```no_run\n", include_str!("../../examples/service.rs"), "```")]
 #[must_use = "it consumes when it runs"]
-pub struct Consumer<M, H> {
-    name_servers: String,
-    security: Option<SecurityOptions>,
+pub struct Consumer<M: DeliveryMode, S = ()> {
     group: String,
     mode: M,
-    handlers: H,
+    state: S,
+    /// In the order of `subscriptions`.
+    handlers: Vec<BoxedHandler<M::Context>>,
     options: ConsumerOptions,
     subscriptions: SubscriptionTable,
     counters: Arc<TxnCounters>,
@@ -124,6 +130,8 @@ pub struct Consumer<M, H> {
 }
 
 struct ConsumerOptions {
+    name_servers: String,
+    security: Option<SecurityOptions>,
     concurrency: usize,
     max_batch: usize,
     linger: Duration,
@@ -175,7 +183,7 @@ pub enum DeliveryResult {
     Postponed(String),
 }
 
-impl Consumer<(), NoHandler> {
+impl Consumer<AtLeastOnce> {
     /// Returns a builder. `name_servers` lists the name servers of Checkback or Apache RocketMQ in the form of
     /// `NAMESRV_ADDR`, for example `10.0.0.1:9876;10.0.0.2:9876`.
     pub fn builder(name_servers: impl Into<String>) -> ConsumerBuilder {
@@ -183,27 +191,11 @@ impl Consumer<(), NoHandler> {
     }
 }
 
-impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
-    fn with_handler<F, A: HandlerArgument, E>(
-        self,
-        subscription: Subscription,
-        handler: F,
-    ) -> Consumer<M, HandlerList<F, A, E, H>> {
-        let Self {
-            name_servers,
-            security,
-            group,
-            mode,
-            handlers,
-            mut subscriptions,
-            options,
-            counters,
-            suspects,
-            shards,
-        } = self;
-        let position = subscriptions.add(subscription, A::IS_BATCH);
-        let handlers = HandlerList { position, handler, rest: handlers, signature: PhantomData };
-        Consumer { name_servers, security, group, mode, handlers, subscriptions, options, counters, suspects, shards }
+impl<M: DeliveryMode, S> Consumer<M, S> {
+    /// Passes `&T` as the first argument to the handlers that are added after this call. So they can be methods of `T`.
+    pub fn with_state<T>(self, state: Arc<T>) -> Consumer<M, Arc<T>> {
+        let Self { group, mode, handlers, options, subscriptions, counters, suspects, shards, .. } = self;
+        Consumer { group, mode, state, handlers, options, subscriptions, counters, suspects, shards }
     }
 
     /// Sets how many handler calls run at the same time. Each call gets one message or one batch. The default is 20. A
@@ -213,7 +205,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         self
     }
 
-    /// Sets how many messages a [batch handler](Self::on_batch) gets at most. The default is 32. Zero counts as 1, and more
+    /// Sets how many messages a [batch handler](Consumer::on_batch) gets at most. The default is 32. Zero counts as 1, and more
     /// than 1,000 as 1,000.
     pub fn max_batch(mut self, messages: usize) -> Self {
         self.options.max_batch = messages.clamp(1, LARGEST_BATCH);

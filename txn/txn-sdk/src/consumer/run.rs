@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::availability::{self, CHECK_INTERVAL, LEAVE_AFTER};
 use super::registry::RunningConsumer;
-use super::{Consumer, DeliveryMode, DeliveryResult, Handlers, SubscriptionTable, batch_queue::BatchQueue};
+use super::{Consumer, DeliveryMode, DeliveryResult, SubscriptionTable, batch_queue::BatchQueue};
 use crate::database::DatabaseError;
 use crate::failpoints::reach_soon;
 
@@ -121,7 +121,7 @@ impl Drop for PendingDelivery {
     }
 }
 
-impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
+impl<M: DeliveryMode, S> Consumer<M, S> {
     /// Consumes until `shutdown` completes, then finishes the messages that are being handled. A new group begins with the
     /// oldest message on the broker, so it misses nothing that was published before its first start.
     ///
@@ -143,7 +143,7 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         let (hand_over, mut deliveries) = mpsc::unbounded_channel();
         let filters = self.subscriptions.filters()?;
         let _registration =
-            RunningConsumer { name_servers: self.name_servers.clone(), group: self.group.clone(), filters }
+            RunningConsumer { name_servers: self.options.name_servers.clone(), group: self.group.clone(), filters }
                 .register()?;
         self.mode.start(&self.group, self.counters(), stopped).await?;
         let draining = AtomicBool::new(false);
@@ -235,9 +235,9 @@ impl<M: DeliveryMode, H: Handlers<M>> Consumer<M, H> {
         // Under a backlog, a full batch waits behind each running one. Each handler needs room to fill a batch.
         let waiting_batches = if max_batch > 1 { self.options.concurrency.max(batch_handlers) } else { 0 };
         let postponed = if self.shards.len() > 1 { MAX_POSTPONED_MESSAGES } else { 0 };
-        let builder = PushConsumer::builder(self.name_servers.as_str())
+        let builder = PushConsumer::builder(self.options.name_servers.as_str())
             .client_options(|options| {
-                options.security.clone_from(&self.security);
+                options.security.clone_from(&self.options.security);
                 options.instance.clone_from(&self.options.instance);
             })
             .group(self.group.as_str())

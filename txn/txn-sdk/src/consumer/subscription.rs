@@ -45,10 +45,8 @@ struct SubscriptionEntry {
 }
 
 impl SubscriptionTable {
-    /// Returns the position of the new handler.
-    pub(super) fn add(&mut self, subscription: Subscription, takes_batches: bool) -> usize {
+    pub(super) fn add(&mut self, subscription: Subscription, takes_batches: bool) {
         self.0.push(SubscriptionEntry { subscription, takes_batches });
-        self.0.len() - 1
     }
 
     pub(super) fn batch_handlers(&self) -> usize {

@@ -52,7 +52,7 @@ use super::{
 ///     for paid in batch {
 ///         add_points(tx, paid.body).await?;
 ///     }
-///     Ok::<_, DbErr>(())
+///     Ok(())
 /// });
 /// tokio::spawn(points.run_until(shutdown)).await??;
 /// # Ok(()) }

@@ -14,12 +14,12 @@ use crate::marker::MarkerInsertError;
 /// Why [`Transaction::commit`](crate::Transaction::commit) did not report a commit.
 ///
 /// It does not convert into [`TxnError`], because its two cases need different responses: after one of them a retry is
-/// safe, and after the other it may pay twice.
+/// safe, and after the other it may pay twice. Its text includes the cause, which is a field and not a `source`.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
     /// There are no rows and no messages.
     #[error("the transaction was rolled back: {0}")]
-    RolledBack(#[source] TxnError),
+    RolledBack(TxnError),
     /// The transaction may have committed.
     #[error(transparent)]
     InDoubt(InDoubtError),
@@ -38,7 +38,6 @@ pub struct InDoubtError {
     /// The keys of its marker rows.
     pub transaction_ids: Vec<TransactionId>,
     /// The error of the commit.
-    #[source]
     pub cause: DatabaseError,
 }
 
@@ -56,11 +55,11 @@ pub enum TxnError {
     UnknownTopic(String),
     /// The message is invalid, or no broker took its half message.
     #[error("the half message was not accepted: {0}")]
-    HalfRejected(#[source] Box<mq_client::SendError>),
+    HalfRejected(Box<mq_client::SendError>),
     /// A broker may have the half message: its response timed out, or it had stored the message but not safely yet.
     /// The checkback finds no marker and rolls the half message back.
     #[error("it is not known whether the broker stored the half message: {0}")]
-    HalfUnknown(#[source] Box<mq_client::SendError>),
+    HalfUnknown(Box<mq_client::SendError>),
     /// No broker acknowledged the half message within the [send timeout](crate::TxnProducerBuilder::send_timeout), or the
     /// brokers have acknowledged none for that long. The transaction does not hold its locks for longer.
     #[error("no broker has acknowledged a half message for {0:?}")]
@@ -166,11 +165,11 @@ pub enum TxnError {
     #[error("the row of the outbox is damaged: its id or its properties cannot be read")]
     UnreadableRow,
     /// The transaction could not begin or lock an order key, or its marker or outbox row could not be written.
-    #[error("the database returned an error: {0}")]
-    Database(#[source] DatabaseError),
+    #[error(transparent)]
+    Database(DatabaseError),
     /// The database rejected the commit, for example because of a deferred constraint or a serialization failure.
     #[error("the database rejected the commit: {0}")]
-    CommitRejected(#[source] DatabaseError),
+    CommitRejected(DatabaseError),
 }
 
 impl From<MarkerInsertError> for TxnError {

@@ -56,24 +56,21 @@ impl<S: VerdictSource> Clone for TxnProducer<S> {
 }
 
 /// Says who knows how a transaction ended: a database, or the service itself.
-pub trait VerdictSource: sealed::Sealed {
-    #[doc(hidden)]
+pub trait VerdictSource: HasChecker {}
+impl<D: Database> VerdictSource for D {}
+impl VerdictSource for CustomChecker {}
+
+/// Seals [`VerdictSource`], because the crate does not export it.
+pub trait HasChecker {
     type Checker: Checker;
 }
 
 /// Responds to checkbacks.
-#[doc(hidden)]
 pub trait Checker: Clone + Send + Sync + 'static {
     fn verdict(&self, group: &str, request: CheckRequest) -> impl Future<Output = CheckResponse> + Send;
 }
 
-mod sealed {
-    pub trait Sealed {}
-    impl<D: super::Database> Sealed for D {}
-    impl Sealed for super::CustomChecker {}
-}
-
-impl<D: Database> VerdictSource for D {
+impl<D: Database> HasChecker for D {
     type Checker = MarkerStore<D>;
 }
 
@@ -118,7 +115,7 @@ fn other_database<'m>(half: &'m ReceivedMessage, ours: &str) -> Option<&'m str> 
     }
 }
 
-impl VerdictSource for CustomChecker {
+impl HasChecker for CustomChecker {
     type Checker = Self;
 }
 

@@ -33,7 +33,7 @@ const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(100);
 /// An open database transaction whose messages are published if and only if it commits.
 ///
 /// It dereferences to the connection, like a transaction of sqlx: run statements on `&mut *tx`. With sea-orm it implements
-/// `ConnectionTrait`, so pass `&tx`, or `tx` in a handler.
+/// `ConnectionTrait` and `TransactionTrait`, so pass `&tx`, or `tx` in a handler.
 ///
 /// Do not end the transaction with a statement. If it is dropped, it is rolled back and its messages are
 /// cancelled.
@@ -322,34 +322,80 @@ impl<D: Database> DerefMut for Transaction<D> {
 
 #[cfg(feature = "sea-orm")]
 mod with_sea_orm {
+    use futures_util::future::BoxFuture;
     use sea_orm::prelude::async_trait::async_trait;
+    use sea_orm::{AccessMode, IsolationLevel, TransactionError, TransactionOptions, TransactionTrait};
     use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, ExecResult, QueryResult, Statement};
 
-    use super::Transaction;
-    use crate::database::sealed;
+    use super::{Transaction, fmt};
+    use crate::database::{SeaOrmTransaction, sealed};
 
     impl sealed::Transaction for Transaction<DatabaseConnection> {}
 
     #[async_trait]
     impl ConnectionTrait for Transaction<DatabaseConnection> {
         fn get_database_backend(&self) -> DbBackend {
-            self.work.tx.get_database_backend()
+            (**self).get_database_backend()
         }
 
         async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-            self.work.tx.execute_raw(statement).await
+            (**self).execute_raw(statement).await
         }
 
         async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
-            self.work.tx.execute_unprepared(sql).await
+            (**self).execute_unprepared(sql).await
         }
 
         async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
-            self.work.tx.query_one_raw(statement).await
+            (**self).query_one_raw(statement).await
         }
 
         async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
-            self.work.tx.query_all_raw(statement).await
+            (**self).query_all_raw(statement).await
+        }
+    }
+
+    #[async_trait]
+    impl TransactionTrait for Transaction<DatabaseConnection> {
+        type Transaction = SeaOrmTransaction;
+
+        async fn begin(&self) -> Result<SeaOrmTransaction, DbErr> {
+            (**self).begin().await
+        }
+
+        async fn begin_with_config(
+            &self,
+            level: Option<IsolationLevel>,
+            mode: Option<AccessMode>,
+        ) -> Result<SeaOrmTransaction, DbErr> {
+            (**self).begin_with_config(level, mode).await
+        }
+
+        async fn begin_with_options(&self, options: TransactionOptions) -> Result<SeaOrmTransaction, DbErr> {
+            (**self).begin_with_options(options).await
+        }
+
+        async fn transaction<F, T, E>(&self, work: F) -> Result<T, TransactionError<E>>
+        where
+            F: for<'c> FnOnce(&'c SeaOrmTransaction) -> BoxFuture<'c, Result<T, E>> + Send,
+            T: Send,
+            E: fmt::Display + fmt::Debug + Send,
+        {
+            (**self).transaction(work).await
+        }
+
+        async fn transaction_with_config<F, T, E>(
+            &self,
+            work: F,
+            level: Option<IsolationLevel>,
+            mode: Option<AccessMode>,
+        ) -> Result<T, TransactionError<E>>
+        where
+            F: for<'c> FnOnce(&'c SeaOrmTransaction) -> BoxFuture<'c, Result<T, E>> + Send,
+            T: Send,
+            E: fmt::Display + fmt::Debug + Send,
+        {
+            (**self).transaction_with_config(work, level, mode).await
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The consumer without an inbox, and the linger time of batches.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{future::ready, time::Duration};
 
@@ -74,16 +75,17 @@ async fn failed_message_is_retried_with_its_idempotency_key() -> Result<()> {
 async fn outage_repeats_no_earlier_message_of_the_key() -> Result<()> {
     let broker = TestBroker::start().await?;
     send(&broker, &[("PAID", 1), ("SHIPPED", 2), ("PAID", 3)]).await;
-    let handled = Mutex::new(Vec::new());
-    let is_up = AtomicBool::new(false);
+    let handled = Arc::new(Mutex::new(Vec::new()));
+    let is_up = Arc::new(AtomicBool::new(false));
     let consumer = Consumer::builder(broker.name_servers())
         .group("texts")
         .at_least_once()
-        .on_batch(Subscription::tags("ORDERS", ["PAID"]), async |batch: Vec<Msg<u32>>| {
+        .with_state(handled.clone())
+        .on_batch(Subscription::tags("ORDERS", ["PAID"]), async |handled, batch: Vec<Msg<u32>>| {
             handled.lock().extend(bodies(&batch));
-            anyhow::Ok(())
+            Ok(())
         })
-        .on(Subscription::tags("ORDERS", ["SHIPPED"]), async |shipped: Msg<u32>| {
+        .on(Subscription::tags("ORDERS", ["SHIPPED"]), async move |handled, shipped: Msg<u32>| {
             ensure!(is_up.swap(true, Ordering::Relaxed), "the partner is down");
             handled.lock().push(shipped.body);
             Ok(())
@@ -99,22 +101,24 @@ async fn outage_repeats_no_earlier_message_of_the_key() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_that_arrive_within_the_linger_time_share_a_batch() -> Result<()> {
     for (linger, messages) in [(Duration::MAX, 3), (Duration::from_millis(20), 1)] {
-        let broker = TestBroker::start().await?;
+        let broker = Arc::new(TestBroker::start().await?);
         send(&broker, &[("START", 0)]).await;
-        let batches = Mutex::new(Vec::new());
+        let batches = Arc::new(Mutex::new(Vec::new()));
         let consumer = Consumer::builder(broker.name_servers())
             .group("texts")
             .at_least_once()
-            .on(Subscription::tags("ORDERS", ["START"]), async |_: Msg<u32>| {
+            .with_state(broker.clone())
+            .on(Subscription::tags("ORDERS", ["START"]), async move |broker, _: Msg<u32>| {
                 // The consumer is running, so these messages arrive one by one.
                 for _ in 0..messages {
-                    send(&broker, &[("PAID", 1)]).await;
+                    send(broker, &[("PAID", 1)]).await;
                 }
-                anyhow::Ok(())
+                Ok(())
             })
-            .on_batch(Subscription::tags("ORDERS", ["PAID"]), async |batch: Vec<Msg<u32>>| {
+            .with_state(batches.clone())
+            .on_batch(Subscription::tags("ORDERS", ["PAID"]), async |batches, batch: Vec<Msg<u32>>| {
                 batches.lock().push(batch.len());
-                anyhow::Ok(())
+                Ok(())
             });
         let has_all = async {
             eventually("all messages", async || equal(batches.lock().iter().sum::<usize>(), messages)).await;

@@ -47,7 +47,7 @@ macro_rules! sqlx_caller {
 
         impl CallerTransaction<sqlx::Pool<$driver>> for sqlx::Transaction<'static, $driver> {
             async fn run(&mut self, sql: &'static str) -> Result<(), String> {
-                <sqlx::Pool<$driver> as TestDatabase>::run(self, sql).await
+                <sqlx::Pool<$driver> as TestDatabase>::run(self, sql).await.map_err(|error| error.to_string())
             }
 
             async fn publish(

@@ -1,6 +1,7 @@
 //! MySQL and MariaDB as production has them: with replicas, several primaries, strict settings and large transactions. Most
 //! tests play a service in another language.
 
+use std::sync::Arc;
 use std::{
     process::Command,
     sync::atomic::{AtomicU32, Ordering},
@@ -267,6 +268,14 @@ async fn message_does_not_wait_for_a_huge_open_transaction() {
 async fn inbox_repeats_a_transaction_that_loses_against_another_primary() {
     const DEPOSIT: &str = "UPDATE balance SET amount = amount + 1";
     const BALANCE: &str = "SELECT amount FROM balance";
+    // The compiler cannot prove that `eventually` is `Send`, which a handler must be.
+    async fn wait_for_balance(database: &ScratchDatabase, amount: i64) {
+        let started = std::time::Instant::now();
+        while database.count(BALANCE).await != amount {
+            assert!(started.elapsed() < mq_test_support::TIMEOUT, "deposit {amount} was not applied");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
     let [first, second] = start_group_replication().await;
     let other = connect(&second, None).await;
     other.run("CREATE DATABASE shop").await;
@@ -275,30 +284,33 @@ async fn inbox_repeats_a_transaction_that_loses_against_another_primary() {
     other.run("INSERT INTO balance VALUES (1, 0)").await;
     let pool = MySqlPool::connect_lazy(&first.url(Some("shop"))).unwrap();
     eventually("the row is replicated", async || sqlx::query(BALANCE).fetch_one(&pool).await.is_ok()).await;
-    let own = connect(&first, Some("shop")).await;
+    let own = Arc::new(connect(&first, Some("shop")).await);
     let inbox = Inbox::new(pool);
     inbox.prepare().await.unwrap();
 
     let runs = AtomicU32::new(0);
     let gate = own.lock("LOCK TABLES gate WRITE").await;
     let consumer = Consumer::builder("127.0.0.1:1").group("ledger").inbox(inbox);
-    let consumer = consumer.on("ORDER_PAID", async |tx, _: Msg<Value>| {
-        let run = runs.fetch_add(1, Ordering::Relaxed);
-        if run == 1 {
-            gate.execute_unprepared("UNLOCK TABLES").await.unwrap();
-            eventually("the first deposit is applied", async || own.count(BALANCE).await == 1).await;
-        }
-        MySqlPool::run(tx, DEPOSIT).await?;
-        if run == 0 {
-            // The gate holds this deposit back on the first member, so the certification fails with 3101.
-            other.run("BEGIN; INSERT INTO gate VALUES (1); UPDATE balance SET amount = amount + 1; COMMIT").await;
-        } else if run == 1 {
-            // This deposit aborts the open transaction, whose COMMIT fails with 1180.
-            other.run(DEPOSIT).await;
-            eventually("the second deposit is applied", async || own.count(BALANCE).await == 2).await;
-        }
-        Ok::<(), String>(())
-    });
+    let consumer = consumer.with_state(Arc::new((runs, gate, own.clone(), other))).on(
+        "ORDER_PAID",
+        async |(runs, gate, own, other), tx, _: Msg<Value>| {
+            let run = runs.fetch_add(1, Ordering::Relaxed);
+            if run == 1 {
+                gate.execute_unprepared("UNLOCK TABLES").await.unwrap();
+                wait_for_balance(own, 1).await;
+            }
+            MySqlPool::run(tx, DEPOSIT).await?;
+            if run == 0 {
+                // The gate holds this deposit back on the first member, so the certification fails with 3101.
+                other.run("BEGIN; INSERT INTO gate VALUES (1); UPDATE balance SET amount = amount + 1; COMMIT").await;
+            } else if run == 1 {
+                // This deposit aborts the open transaction, whose COMMIT fails with 1180.
+                other.run(DEPOSIT).await;
+                wait_for_balance(own, 2).await;
+            }
+            Ok(())
+        },
+    );
     assert_eq!(Box::pin(consumer.deliver(paid(1))).await, DeliveryResult::Done);
     assert_eq!(own.count(BALANCE).await, 3);
 }

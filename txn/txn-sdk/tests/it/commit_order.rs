@@ -71,7 +71,7 @@ async fn all_ways_to_publish_continue_one_chain<D: CallerDatabase>(engine: Datab
     let consumer = Consumer::builder("no broker")
         .group("ledger")
         .inbox(Inbox::for_producer(&txn))
-        .on("ORDER_PAID", async |tx, _: Msg<serde_json::Value>| tx.publish(ordered("handler", "k")));
+        .on("ORDER_PAID", async |tx, _: Msg<serde_json::Value>| Ok(tx.publish(ordered("handler", "k"))?));
     consumer.prepare().await.unwrap();
     assert_eq!(consumer.deliver(paid(1)).await, DeliveryResult::Done);
     assert_eq!(chain(&broker), ["begin_with", "set", "publish", "own-1", "own-2", "handler"]);

@@ -80,7 +80,7 @@ pub(crate) struct TestPoolOptions {
 pub(crate) trait TestDatabase: Database {
     fn open(url: &str, shape: TestPoolOptions) -> impl Future<Output = Self> + Send;
     /// Runs a statement inside a transaction, as the user's code would. A `&mut Transaction` coerces to `tx`.
-    fn run(tx: &mut Self::Connection, sql: &'static str) -> impl Future<Output = Result<(), String>> + Send;
+    fn run(tx: &mut Self::Connection, sql: &'static str) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
 async fn pool<DB: sqlx::Database>(options: <DB::Connection as Connection>::Options, shape: TestPoolOptions) -> Pool<DB>
@@ -106,8 +106,8 @@ macro_rules! sqlx_database {
                 pool($more(options), shape).await
             }
 
-            async fn run(tx: &mut Self::Connection, sql: &'static str) -> Result<(), String> {
-                sqlx::raw_sql(sql).execute(tx).await.map(drop).map_err(|error| error.to_string())
+            async fn run(tx: &mut Self::Connection, sql: &'static str) -> anyhow::Result<()> {
+                Ok(sqlx::raw_sql(sql).execute(tx).await.map(drop)?)
             }
         }
     };
@@ -131,8 +131,8 @@ impl TestDatabase for DatabaseConnection {
         }
     }
 
-    async fn run(tx: &mut Self::Connection, sql: &'static str) -> Result<(), String> {
-        tx.execute_unprepared(sql).await.map(drop).map_err(|error| error.to_string())
+    async fn run(tx: &mut Self::Connection, sql: &'static str) -> anyhow::Result<()> {
+        Ok(tx.execute_unprepared(sql).await.map(drop)?)
     }
 }
 

@@ -126,9 +126,10 @@ pub(crate) async fn run_scenario<D: TestDatabase>(
                 let order = paid.body.order;
                 D::run(tx, insert(order)).await?;
                 let message = Message::new(issued_topic, paid.message.body.clone()).key(format!("packet-{order}"));
-                tx.publish(message).map_err(|error| error.to_string())?;
+                tx.publish(message)?;
                 let fails = order.is_multiple_of(7) && failed_once.lock().insert(order);
-                if fails { Err("the first attempt fails".to_owned()) } else { Ok(()) }
+                anyhow::ensure!(!fails, "the first attempt fails");
+                Ok(())
             },
         );
         consumers.push(tokio::spawn(consumer.run_until(shutdown.clone().cancelled_owned())));

@@ -237,6 +237,8 @@ fn the_guide_and_the_readmes_show_code_that_runs_here() {
         "examples/concepts/publishing_handler.rs",
         "examples/outbox.rs",
         "examples/axum_sqlx.rs",
+        "examples/service.rs",
+        "tests/it/handlers.rs",
     ];
     let running = programs.map(|path| lines(&read(&format!("txn/txn-sdk/{path}"))));
     let mut pages = ["docs/how-to/migrations.md", "README.md", "README.zh-CN.md"].map(read).concat();

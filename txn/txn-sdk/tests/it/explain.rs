@@ -67,7 +67,7 @@ async fn explain_reports_the_inbox_state_when_an_effect_is_missing<D: TestDataba
         "ORDER_PAID",
         async move |tx, _: Msg<OrderPaid>| {
             D::run(tx, INSERT_ORDER).await?;
-            if works.load(Ordering::Relaxed) { Ok(()) } else { Err("no gift left".to_owned()) }
+            if works.load(Ordering::Relaxed) { Ok(()) } else { Err(anyhow::anyhow!("no gift left")) }
         },
     );
     let consuming = tokio::spawn(async move { consumer.run_until(stopped.cancelled_owned()).await });
@@ -163,7 +163,7 @@ async fn retry_limit_comes_from_the_consumer_or_else_the_group() {
         let consumer = Consumer::builder(&names)
             .group(group)
             .inbox(inbox)
-            .on("ORDER_PAID", async |_, _: Msg<OrderPaid>| Err::<(), _>("no gift left"));
+            .on("ORDER_PAID", async |_, _: Msg<OrderPaid>| Err(anyhow::anyhow!("no gift left")));
         let consumer = if let Some(retries) = own { consumer.max_retries(retries) } else { consumer };
         let shutdown = CancellationToken::new();
         let consuming = tokio::spawn(consumer.run_until(shutdown.clone().cancelled_owned()));

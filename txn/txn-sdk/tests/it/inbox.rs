@@ -266,19 +266,20 @@ async fn only_a_row_that_is_there_makes_a_duplicate<D: TestDatabase>(engine: Dat
 
 async fn failed_deliveries_leave_nothing_and_may_come_again<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
-    let attempts = AtomicU32::new(0);
+    let attempts = Arc::new(AtomicU32::new(0));
     let consumer = Consumer::builder("127.0.0.1:1")
         .group("red-packet")
         .inbox(Inbox::new(file.open::<D>().await))
-        .on("ORDER_PAID", async |tx, _: Msg<OrderPaid>| {
+        .with_state(attempts.clone())
+        .on("ORDER_PAID", async |attempts, tx, _: Msg<OrderPaid>| {
             D::run(tx, INSERT_ORDER).await?;
             match attempts.fetch_add(1, Ordering::Relaxed) {
-                0 => Err("no gift left".to_owned()),
+                0 => Err(anyhow::anyhow!("no gift left")),
                 1 => panic!("a bug"),
                 _ => Ok(()),
             }
         })
-        .on("ORDER_VOID", async |tx, _: Msg<OrderPaid>| D::run(tx, "INSERT INTO no_such_table VALUES (1)").await);
+        .on("ORDER_VOID", async |_, tx, _: Msg<OrderPaid>| D::run(tx, "INSERT INTO no_such_table VALUES (1)").await);
     consumer.prepare().await.unwrap();
     let void = message("ORDER_VOID", &[("UNIQ_KEY", "1")], r#"{"order":1}"#);
     for (case, delivery, reason) in [
@@ -340,24 +341,25 @@ async fn messages_are_distinguished_by_group_topic_tag_and_key<D: TestDatabase>(
 /// It swallowed an error with which PostgreSQL aborts the transaction, or ended it itself.
 async fn delivery_is_retried_when_the_handler_lost_its_transaction<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
-    let attempts = AtomicU32::new(0);
-    let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(Inbox::new(file.open::<D>().await)).on(
-        "LOST",
-        async |tx, _: Msg<OrderPaid>| {
+    let attempts = Arc::new(AtomicU32::new(0));
+    let consumer = Consumer::builder("127.0.0.1:1")
+        .group("red-packet")
+        .inbox(Inbox::new(file.open::<D>().await))
+        .with_state(attempts.clone())
+        .on("LOST", async move |attempts, tx, _: Msg<OrderPaid>| {
             let lost =
                 if engine == DatabaseEngine::Postgres { "INSERT INTO no_such_table VALUES (1)" } else { "ROLLBACK" };
             let first = attempts.fetch_add(1, Ordering::Relaxed) == 0;
             let _swallowed = D::run(tx, if first { lost } else { INSERT_ORDER }).await;
-            Ok::<_, String>(())
-        },
-    );
+            Ok(())
+        });
     consumer.prepare().await.unwrap();
     let lost = || message("LOST", &[("UNIQ_KEY", "1")], r#"{"order":1}"#);
     let delivered = consumer.deliver(lost()).await;
     assert!(matches!(delivered, DeliveryResult::RetryLater(_)), "{delivered:?}");
     assert_eq!(file.count("SELECT count(*) FROM checkback_inbox").await, 0);
     assert_eq!(consumer.deliver(lost()).await, DeliveryResult::Done);
-    assert_eq!((file.orders().await, attempts.into_inner()), (1, 2));
+    assert_eq!((file.orders().await, attempts.load(Ordering::Relaxed)), (1, 2));
 }
 
 /// Up to the limit all of it counts: nothing is cut, no index is too small.
@@ -465,7 +467,7 @@ async fn message_without_keys_takes_no_snapshot_before_its_handler() {
     file.run("INSERT INTO stock VALUES (1, 2)").await;
     let inbox = Inbox::new(file.open::<sqlx::MySqlPool>().await);
     let consumer = Consumer::builder("127.0.0.1:1").group("stock").inbox(inbox);
-    let consumer = consumer.on("ORDER_PAID", async |tx, _: Msg<u64>| {
+    let consumer = consumer.with_state(Arc::new(file)).on("ORDER_PAID", async |file, tx, _: Msg<u64>| {
         file.run(TAKE_ONE).await;
         sqlx::MySqlPool::run(tx, TAKE_ONE).await
     });

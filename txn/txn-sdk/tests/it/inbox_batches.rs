@@ -1,5 +1,7 @@
 //! Batch handlers: the new messages of a batch share a transaction, and a bad message fails alone.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use mq_client::{ReceivedMessage, property};
 use mq_test_support::eventually;
@@ -8,7 +10,7 @@ use serde::Deserialize;
 use txn_sdk::{
     Consumer, DedupeKey,
     DeliveryResult::{self, Done, Duplicate, Postponed, RetryLater},
-    Handlers, Inbox, Msg, Transaction,
+    Inbox, Msg, Transaction,
 };
 
 use crate::{
@@ -36,28 +38,25 @@ struct OrderPaid {
 }
 
 /// The orders of each batch that the handler has finished.
-type BatchLog = Mutex<Vec<Vec<u64>>>;
+type BatchLog = Arc<Mutex<Vec<Vec<u64>>>>;
 
-async fn prepared<D: TestDatabase>(
-    file: &ScratchDatabase,
-    key: DedupeKey,
-    log: &BatchLog,
-) -> Consumer<Inbox<D>, impl Handlers<Inbox<D>>> {
+async fn prepared<D: TestDatabase>(file: &ScratchDatabase, key: DedupeKey, log: &BatchLog) -> Consumer<Inbox<D>> {
     let inbox = Inbox::new(file.open::<D>().await).dedupe_by(key);
     inbox.prepare().await.unwrap();
     let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(inbox);
+    let log = log.clone();
     consumer.on_batch("ORDER_PAID", async move |tx: &mut Transaction<D>, batch: Vec<Msg<OrderPaid>>| {
         for paid in &batch {
             D::run(tx, INSERT_ORDER).await?;
             match paid.body.order {
-                RETURNS_ERROR => return Err("no gift left".to_owned()),
+                RETURNS_ERROR => anyhow::bail!("no gift left"),
                 PANICS => panic!("a bug"),
                 ENDS_TRANSACTION => return D::run(tx, "ROLLBACK").await,
                 _ => {}
             }
         }
         log.lock().push(batch.iter().map(|paid| paid.body.order).collect());
-        Ok::<(), String>(())
+        Ok(())
     })
 }
 

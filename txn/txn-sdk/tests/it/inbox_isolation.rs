@@ -1,9 +1,10 @@
 //! Handlers run at the isolation level of their inbox, and a conflict between them uses no retry.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::future::join_all;
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, Statement};
+use sea_orm::{ConnectionTrait, DatabaseConnection, Statement};
 use serde_json::Value;
 use sqlx::PgPool;
 use tokio::sync::Barrier;
@@ -21,18 +22,18 @@ async fn serializable_handlers_lose_no_update() {
     for engine in [DatabaseEngine::Postgres, DatabaseEngine::MariaDb] {
         let file = ScratchDatabase::with_orders(engine).await;
         file.run("CREATE TABLE balance (amount BIGINT); INSERT INTO balance VALUES (0)").await;
-        let runs = AtomicU32::new(0);
-        let both_have_read = Barrier::new(2);
+        let runs = Arc::new(AtomicU32::new(0));
+        let both_have_read = Arc::new(Barrier::new(2));
         let inbox = Inbox::new(file.open::<DatabaseConnection>().await).isolation(IsolationLevel::Serializable);
         let consumer = Consumer::builder("127.0.0.1:1").group("ledger").inbox(inbox);
-        let consumer = consumer.on("DEPOSITED", async |tx: &mut Transaction<DatabaseConnection>, _: Msg<u32>| {
+        let consumer = consumer.on("DEPOSITED", async move |tx: &mut Transaction<DatabaseConnection>, _: Msg<u32>| {
             let select = Statement::from_string(tx.get_database_backend(), "SELECT amount FROM balance");
             let amount: i64 = tx.query_one_raw(select).await?.unwrap().try_get_by_index(0)?;
             if runs.fetch_add(1, Ordering::Relaxed) < 2 {
                 both_have_read.wait().await;
             }
             tx.execute_unprepared(&format!("UPDATE balance SET amount = {}", amount + 1)).await?;
-            Ok::<(), DbErr>(())
+            Ok(())
         });
         consumer.prepare().await.unwrap();
         let deposits = ["1", "2"].map(|body| mq_client::ReceivedMessage::undelivered(Message::new("DEPOSITED", body)));
@@ -44,12 +45,14 @@ async fn serializable_handlers_lose_no_update() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inbox_causes_no_serialization_failure() {
     let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
-    let runs = AtomicU32::new(0);
-    let both_are_admitted = Barrier::new(2);
+    let runs = Arc::new(AtomicU32::new(0));
+    let both_are_admitted = Arc::new(Barrier::new(2));
     let inbox = Inbox::new(file.open::<PgPool>().await).isolation(IsolationLevel::Serializable);
     let [by_id, by_key] = [DedupeKey::Message, DedupeKey::Business].map(|key| {
         let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(inbox.clone().dedupe_by(key));
-        consumer.on("ORDER_PAID", async |tx: &mut Transaction<PgPool>, _: Msg<Value>| {
+        let runs = runs.clone();
+        let both_are_admitted = both_are_admitted.clone();
+        consumer.on("ORDER_PAID", async move |tx: &mut Transaction<PgPool>, _: Msg<Value>| {
             if matches!(runs.fetch_add(1, Ordering::Relaxed), 1 | 2) {
                 both_are_admitted.wait().await;
             }

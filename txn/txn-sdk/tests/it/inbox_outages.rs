@@ -1,5 +1,6 @@
 //! An outage of the database uses no retries, but a message that breaks its own connection does.
 
+use std::sync::Arc;
 use std::{
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
     time::Duration,
@@ -46,9 +47,9 @@ async fn message_fails_only_if_it_keeps_losing_its_connection<D: TestDatabase>(e
         ("always", paid(2), u32::MAX, false, 3),
         ("an operator's repeat", mq_client::ReceivedMessage { repeats: true, ..paid(3) }, 1, false, 1),
     ] {
-        let calls = AtomicU32::new(0);
+        let calls = Arc::new(AtomicU32::new(0));
         let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(Inbox::new(file.open::<D>().await));
-        let consumer = consumer.on("ORDER_PAID", async |tx, _: Msg<Value>| {
+        let consumer = consumer.with_state(calls.clone()).on("ORDER_PAID", async move |calls, tx, _: Msg<Value>| {
             D::run(tx, if calls.fetch_add(1, Ordering::Relaxed) < kills { kill } else { INSERT_ORDER }).await
         });
         consumer.prepare().await.unwrap();
@@ -82,12 +83,12 @@ async fn consumer_without_retries_survives_a_database_that_stops_in_its_handler(
     let broker = TestBroker::start().await?;
     let producer = Producer::builder(broker.name_servers()).group("orders").send_timeout(LONG).build().await?;
     producer.send(Message::new("ORDER_PAID", "{}")).await?;
-    let server = DatabaseServer::start(DatabaseKind::Postgres, &[])?;
+    let server = Arc::new(DatabaseServer::start(DatabaseKind::Postgres, &[])?);
     for (group, is_ordered) in [("concurrent", false), ("ordered", true)] {
         let pool = PgPoolOptions::new().acquire_timeout(Duration::from_secs(5)).connect(&server.url(None)).await?;
-        let has_stopped = AtomicBool::new(false);
+        let has_stopped = Arc::new(AtomicBool::new(false));
         let consumer = Consumer::builder(broker.name_servers()).group(group).inbox(Inbox::new(pool)).max_retries(0);
-        let consumer = consumer.on("ORDER_PAID", async |tx: &mut Transaction<PgPool>, _: Msg<Value>| {
+        let consumer = consumer.with_state(server.clone()).on("ORDER_PAID", async move |server, tx, _: Msg<Value>| {
             if !has_stopped.swap(true, Ordering::Relaxed) {
                 server.stop().unwrap();
             }
@@ -111,17 +112,18 @@ async fn consumer_without_retries_survives_a_database_that_stops_in_its_handler(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_that_keeps_causing_outages_fails_alone() {
     use DeliveryResult::{Done, Duplicate, Postponed, RetryLater};
-    let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+    let file = Arc::new(ScratchDatabase::with_orders(DatabaseEngine::Postgres).await);
     let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(Inbox::new(file.open::<PgPool>().await));
-    let consumer = consumer.on_batch("ORDER_PAID", async |tx: &mut Transaction<PgPool>, batch: Vec<Msg<Value>>| {
-        if batch.iter().all(|paid| paid.body["order"] != 2) {
-            return Ok(());
-        }
-        // As in a crash, the connection is lost and the next transaction cannot write its inbox row.
-        let killed = PgPool::run(tx, "SELECT pg_terminate_backend(pg_backend_pid())").await;
-        file.run("ALTER TABLE checkback_inbox RENAME TO elsewhere").await;
-        killed
-    });
+    let consumer =
+        consumer.with_state(file.clone()).on_batch("ORDER_PAID", async |file, tx, batch: Vec<Msg<Value>>| {
+            if batch.iter().all(|paid| paid.body["order"] != 2) {
+                return Ok(());
+            }
+            // As in a crash, the connection is lost and the next transaction cannot write its inbox row.
+            let killed = PgPool::run(tx, "SELECT pg_terminate_backend(pg_backend_pid())").await;
+            file.run("ALTER TABLE checkback_inbox RENAME TO elsewhere").await;
+            killed
+        });
     consumer.prepare().await.unwrap();
     let mut results = Vec::new();
     // The message causes one outage in its batch, and three alone.

@@ -1,5 +1,6 @@
 //! One consumer writes to several databases, and chooses one for each message.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mq_client::{InboxStatus, ReceivedMessage, property};
@@ -29,7 +30,7 @@ async fn two_shards() -> ([ScratchDatabase; 2], [SqlitePool; 2]) {
     ([even, odd], pools)
 }
 
-async fn insert_order<D: TestDatabase>(tx: &mut Transaction<D>, _: Msg<Value>) -> Result<(), String> {
+async fn insert_order<D: TestDatabase>(tx: &mut Transaction<D>, _: Msg<Value>) -> anyhow::Result<()> {
     D::run(tx, INSERT_ORDER).await
 }
 
@@ -38,12 +39,13 @@ async fn each_shard_gets_a_batch_of_its_own_messages() {
     let ([even, odd], pools) = two_shards().await;
     let inbox = Inbox::with_shards(pools).shard_by(shard_of);
     let reader = inbox.reader("red-packet").unwrap();
-    let sizes = Mutex::new(Vec::new());
+    let sizes = Arc::new(Mutex::new(Vec::new()));
     let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(inbox);
-    let consumer = consumer.on_batch("ORDER_PAID", async |tx: &mut Transaction<SqlitePool>, batch: Vec<Msg<Value>>| {
-        sizes.lock().push(batch.len());
-        SqlitePool::run(tx, INSERT_ORDER).await
-    });
+    let consumer =
+        consumer.with_state(sizes.clone()).on_batch("ORDER_PAID", async |sizes, tx, batch: Vec<Msg<Value>>| {
+            sizes.lock().push(batch.len());
+            SqlitePool::run(tx, INSERT_ORDER).await
+        });
     consumer.prepare().await.unwrap();
     let without_shard = ReceivedMessage::undelivered(Message::new("ORDER_PAID", "{}"));
     let results = consumer.deliver_batch(vec![paid(1), paid(2), without_shard, paid(3)]).await;

@@ -1,6 +1,7 @@
 //! Connections that fall silent, or stay with a server that has become read-only. Slow work is not mistaken for either.
 //! The cases that all languages share are in the tests of `txn-checker`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mq_client::{Message, Producer};
@@ -59,13 +60,14 @@ async fn broker_with_a_message() -> TestBroker {
 async fn consumer_is_not_ready_until_it_has_replaced_silent_connections<D: TestDatabase>(engine: DatabaseEngine) {
     let (direct, proxy, database) = proxied(engine).await;
     let broker = broker_with_a_message().await;
-    let first_call = std::sync::Once::new();
+    let state = Arc::new((std::sync::Once::new(), proxy));
     let consumer =
         Consumer::builder(broker.name_servers()).group("points").inbox(Inbox::new(database.open::<D>().await));
-    let consumer = consumer.max_retries(0).on("ORDER_PAID", async |tx: &mut Transaction<D>, _: Msg<Value>| {
-        first_call.call_once(|| proxy.silence_open_connections());
-        D::run(tx, INSERT_ORDER).await
-    });
+    let consumer =
+        consumer.max_retries(0).with_state(state).on("ORDER_PAID", async |(first_call, proxy), tx, _: Msg<Value>| {
+            first_call.call_once(|| proxy.silence_open_connections());
+            D::run(tx, INSERT_ORDER).await
+        });
     let counters = consumer.counters();
     let recovery = async {
         eventually("the consumer is not ready", async || !counters.is_database_available()).await;

@@ -28,6 +28,7 @@ mod extensions;
 mod fake_broker;
 mod features;
 mod future_dated_ids;
+mod handlers;
 mod inbox;
 mod inbox_batches;
 mod inbox_horizon;

@@ -80,7 +80,7 @@ async fn a_delivery_that_is_cut_within_its_commit_has_one_effect_and_publishes_o
             "ORDER_PAID",
             async |tx: &mut Transaction<D>, _: Msg<Value>| {
                 D::run(tx, INSERT_ORDER).await?;
-                tx.publish(message()).map_err(|error| error.to_string())
+                Ok(tx.publish(message())?)
             },
         );
         proxy.arm(cut);

@@ -1,6 +1,8 @@
 //! A consumer that handles the messages of a key in the order of their commits, and what its failures do. The recipe in
 //! docs/how-to/rust/order.md shows pieces of this file.
 
+use std::sync::Arc;
+
 use anyhow::{Result, ensure};
 use mq_admin::{Admin, GroupConsumers, InboxRepeatOutcome};
 use mq_client::{
@@ -218,14 +220,17 @@ async fn waiting_deliveries_of_a_revoked_queue_do_not_begin() -> Result<()> {
     let bank = Bank::start().await?;
     bank.send_to_one_queue(&[("a", 1), ("b", 2), ("c", 3), ("d", 4)]).await?;
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
-    let begun = Mutex::new(Vec::<ReceivedMessage>::new());
+    let begun = Arc::new(Mutex::new(Vec::<ReceivedMessage>::new()));
     let revoked = CancellationToken::new();
     let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(Inbox::new(bank.db.clone()));
-    let consumer = consumer.on_batch("BALANCE_CHANGED", async |_, changes: Vec<Msg<i64>>| {
-        begun.lock().push(changes[0].message.clone());
-        revoked.cancelled().await;
-        anyhow::Ok(())
-    });
+    let consumer = consumer.with_state(Arc::new((begun.clone(), revoked.clone()))).on_batch(
+        "BALANCE_CHANGED",
+        async |(begun, revoked), _, changes: Vec<Msg<i64>>| {
+            begun.lock().push(changes[0].message.clone());
+            revoked.cancelled().await;
+            anyhow::Ok(())
+        },
+    );
     let rebalance = Box::pin(async {
         let first = eventually("the first batch", async || begun.lock().first().cloned()).await;
         let (client, master) = admin.members("ledger").await.unwrap().pop_first().unwrap();
@@ -257,17 +262,20 @@ async fn repeat_does_not_wait_for_other_deliveries() -> Result<()> {
     bank.send_to_one_queue(&[("a", 1), ("a", 2)]).await?;
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
-    let begun = Mutex::new(Vec::<ReceivedMessage>::new());
+    let begun = Arc::new(Mutex::new(Vec::<ReceivedMessage>::new()));
     let repeated = CancellationToken::new();
     let inbox = Inbox::new(file.open::<sqlx::PgPool>().await);
     let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(inbox);
-    let consumer = consumer.on("BALANCE_CHANGED", async |_, change: Msg<i64>| {
-        begun.lock().push(change.message);
-        if change.body == 2 {
-            repeated.cancelled().await;
-        }
-        anyhow::Ok(())
-    });
+    let consumer = consumer.with_state(Arc::new((begun.clone(), repeated.clone()))).on(
+        "BALANCE_CHANGED",
+        async |(begun, repeated), _, change: Msg<i64>| {
+            begun.lock().push(change.message);
+            if change.body == 2 {
+                repeated.cancelled().await;
+            }
+            anyhow::Ok(())
+        },
+    );
     let repeat = Box::pin(async {
         eventually("the second message", async || begun.lock().len() == 2).await;
         let first = begun.lock()[0].clone();
@@ -288,7 +296,7 @@ async fn consumer_that_stops_during_its_first_rebalance_commits_what_it_has_hand
     producer.send_by_hash(mq_client::Message::new("WIDE", "10"), "").await?;
     let stop = CancellationToken::new();
     let consumer = Consumer::builder(&names).group("ledger").inbox(Inbox::new(bank.db.clone()));
-    let consumer = consumer.on("WIDE", async |_, _: Msg<i64>| {
+    let consumer = consumer.with_state(Arc::new(stop.clone())).on("WIDE", async |stop, _, _: Msg<i64>| {
         stop.cancel();
         anyhow::Ok(())
     });

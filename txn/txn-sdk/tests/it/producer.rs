@@ -129,9 +129,9 @@ async fn error_rolls_back_and_cancels<D: TestDatabase>(engine: DatabaseEngine) {
         let mut tx = txn.begin_with(message()).await.unwrap();
         D::run(&mut tx, INSERT_ORDER).await.unwrap();
         D::run(&mut tx, "INSERT INTO coupons VALUES (1)").await?;
-        tx.commit().await.map_err(|error| error.to_string())
+        anyhow::Ok(tx.commit().await?)
     };
-    let error = work.await.unwrap_err();
+    let error = work.await.unwrap_err().to_string();
     assert!(error.contains("coupons"), "{error}");
     assert_eq!(broker.ends(0).await, [Verdict::Rollback]);
     assert_eq!(broker.settle(0).await, Verdict::Rollback);

@@ -40,10 +40,10 @@ pub(crate) struct OrderPaid {
 }
 
 /// Writes a row and publishes a message about it.
-pub(crate) async fn issue<D: TestDatabase>(tx: &mut Transaction<D>, paid: &OrderPaid) -> Result<(), String> {
+pub(crate) async fn issue<D: TestDatabase>(tx: &mut Transaction<D>, paid: &OrderPaid) -> anyhow::Result<()> {
     D::run(tx, INSERT_ORDER).await?;
     let issued = Message::new("ORDER_PAID", "{}").key(format!("packet-{}", paid.order));
-    tx.publish(issued).map_err(|error| error.to_string())
+    Ok(tx.publish(issued)?)
 }
 
 /// A consumer that publishes.
@@ -78,11 +78,11 @@ async fn a_message_is_published_once_with_its_effect<D: TestDatabase>(engine: Da
 
 async fn a_failed_delivery_publishes_nothing<D: TestDatabase>(engine: DatabaseEngine) {
     let (broker, file, txn) = set_up::<D>(engine).await;
-    let attempts = AtomicU32::new(0);
-    let consumer = packets!(&txn, async |tx: &mut Transaction<D>, paid: Msg<OrderPaid>| {
+    let attempts = Arc::new(AtomicU32::new(0));
+    let consumer = packets!(&txn, async move |tx: &mut Transaction<D>, paid: Msg<OrderPaid>| {
         issue(tx, &paid.body).await?;
         match attempts.fetch_add(1, Ordering::Relaxed) {
-            0 => Err("no gift left".to_owned()),
+            0 => Err(anyhow::anyhow!("no gift left")),
             1 => panic!("a bug"),
             _ => Ok(()),
         }

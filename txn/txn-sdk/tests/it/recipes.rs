@@ -19,8 +19,9 @@ async fn insert_payment(tx: &mut SqliteConnection, order: i64) -> sqlx::Result<(
     sqlx::query("INSERT INTO payments VALUES (?)").bind(order).execute(tx).await.map(drop)
 }
 
-async fn issue_packet(tx: &mut Transaction<SqlitePool>, paid: Msg<OrderPaid>) -> sqlx::Result<()> {
-    sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body.order).execute(&mut **tx).await.map(drop)
+async fn issue_packet(tx: &mut Transaction<SqlitePool>, paid: Msg<OrderPaid>) -> anyhow::Result<()> {
+    sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body.order).execute(&mut **tx).await?;
+    Ok(())
 }
 
 async fn database(directory: &TempDir) -> sqlx::Result<SqlitePool> {

@@ -60,8 +60,9 @@ impl SecuredShop {
     }
 }
 
-async fn issue_packet(tx: &mut Transaction<SqlitePool>, paid: Msg<i64>) -> sqlx::Result<()> {
-    sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body).execute(&mut **tx).await.map(drop)
+async fn issue_packet(tx: &mut Transaction<SqlitePool>, paid: Msg<i64>) -> Result<()> {
+    sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body).execute(&mut **tx).await?;
+    Ok(())
 }
 
 #[tokio::test]

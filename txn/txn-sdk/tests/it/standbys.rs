@@ -1,5 +1,6 @@
 //! A real primary and its synchronous standby: nothing is published or acknowledged that a failover could lose.
 
+use std::sync::Arc;
 use std::{process::Command, time::Duration};
 
 use futures_util::future::{join_all, select_all};
@@ -135,10 +136,10 @@ async fn a_commit_whose_wait_was_cancelled_is_in_doubt_until_the_standby_returns
 }
 
 async fn a_delivery_is_not_acknowledged_until_the_standby_has_its_effect<D: TestDatabase>(_: DatabaseEngine) {
-    let pair = PostgresPrimaryAndStandby::start().await;
+    let pair = Arc::new(PostgresPrimaryAndStandby::start().await);
     let inbox = Inbox::new(pair.shop.open::<D>().await);
     let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(inbox);
-    let consumer = consumer.on("ORDER_PAID", async |tx, _: Msg<Value>| {
+    let consumer = consumer.with_state(pair.clone()).on("ORDER_PAID", async |pair, tx, _: Msg<Value>| {
         pair.standby.stop().unwrap();
         D::run(tx, INSERT_ORDER).await
     });

@@ -1,5 +1,6 @@
 //! Several kinds of event on one topic: each handler gets its tags, and a key's order holds across them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -21,16 +22,18 @@ async fn each_handler_gets_only_its_tags() -> Result<()> {
     let broker = TestBroker::start().await?;
     // `Aa` and `BB` have the same hash. An unwanted message that reached the consumer would block the later ones.
     send(&broker, &[("PAID", 1), ("SHIPPED", 2), ("", 3), ("BB", 4), ("Aa", 5), ("REFUNDED", 6)]).await;
-    let handled = Mutex::new(Vec::new());
-    let record = |handler: &'static str, event: Msg<u32>| {
-        handled.lock().push((handler, event.body));
+    let handled = Arc::new(Mutex::new(Vec::new()));
+    let log = handled.clone();
+    let record = move |handler: &'static str, event: Msg<u32>| {
+        log.lock().push((handler, event.body));
         anyhow::Ok(())
     };
     let consumer = Consumer::builder(broker.name_servers())
         .group("points")
         .at_least_once()
-        .on(tags(&["PAID", "REFUNDED"]), async |event| record("money", event))
-        .on(tags(&["Aa"]), async |event| record("other", event))
+        .with_state(Arc::new(record))
+        .on(tags(&["PAID", "REFUNDED"]), async |record, event| record("money", event))
+        .on(tags(&["Aa"]), async |record, event| record("other", event))
         .in_order();
     Box::pin(consumer.run_until(eventually("three messages", async || handled.lock().len() >= 3))).await?;
     assert_eq!(*handled.lock(), [("money", 1), ("other", 5), ("money", 6)]);
@@ -48,8 +51,8 @@ async fn batches_span_keys_whose_events_alternate_between_handlers() -> Result<(
                 .await?;
         }
     }
-    let batches = Mutex::new(Vec::new());
-    let handler = async |batch: Vec<Msg<u32>>| {
+    let batches = Arc::new(Mutex::new(Vec::new()));
+    let handler = async |batches: &Mutex<Vec<Vec<u32>>>, batch: Vec<Msg<u32>>| {
         batches.lock().push(bodies(&batch));
         anyhow::Ok(())
     };
@@ -58,8 +61,9 @@ async fn batches_span_keys_whose_events_alternate_between_handlers() -> Result<(
         .at_least_once()
         .in_order()
         .max_batch(3)
-        .linger(Duration::MAX);
-    let consumer = consumer.on_batch(tags(&["PAID"]), &handler).on_batch(tags(&["REFUNDED"]), &handler);
+        .linger(Duration::MAX)
+        .with_state(batches.clone());
+    let consumer = consumer.on_batch(tags(&["PAID"]), handler).on_batch(tags(&["REFUNDED"]), handler);
     Box::pin(consumer.run_until(eventually("all messages", async || batches.lock().concat().len() >= 9))).await?;
     assert_eq!(*batches.lock(), [[0; 3], [1; 3], [2; 3]]);
     Ok(())

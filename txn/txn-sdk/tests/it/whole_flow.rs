@@ -26,8 +26,9 @@ async fn pay(txn: &TxnProducer<SqlitePool>, order: i64) -> Result<()> {
     Ok(())
 }
 
-async fn issue_packet(tx: &mut Transaction<SqlitePool>, paid: Msg<i64>) -> sqlx::Result<()> {
-    sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body).execute(&mut **tx).await.map(drop)
+async fn issue_packet(tx: &mut Transaction<SqlitePool>, paid: Msg<i64>) -> Result<()> {
+    sqlx::query("INSERT INTO packets VALUES (?)").bind(paid.body).execute(&mut **tx).await?;
+    Ok(())
 }
 
 async fn packets(db: &SqlitePool) -> sqlx::Result<i64> {

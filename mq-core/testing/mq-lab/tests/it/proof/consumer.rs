@@ -1,6 +1,7 @@
 //! The consumer of a run: the real inbox, whose effect is one red packet for each order that was paid.
 
-use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use mq_client::{Message, ReceivedMessage};
 use mq_protocol::record::StoredMessage;
@@ -148,19 +149,17 @@ async fn delivered_to(
     publishes: bool,
 ) -> Vec<DeliveryResult> {
     let consumer = Consumer::builder("nowhere").group("red-packet").inbox(inbox);
-    let calls = Cell::new(0_u32);
-    let packs = async |tx: &mut Transaction<Database>, orders: Vec<Msg<String>>| {
+    let calls = Arc::new(AtomicU32::new(0));
+    let consumer = consumer.on_batch(TOPIC, async move |tx, orders: Vec<Msg<String>>| {
         for order in orders {
-            if poisoned.as_ref() == Some(&order.body) {
-                return Err("the message is poisoned".to_owned());
-            }
+            anyhow::ensure!(poisoned.as_ref() != Some(&order.body), "the message is poisoned");
             // Each call has its own row, so that the table's primary key cannot hide a second effect.
-            calls.set(calls.get() + 1);
-            pack(tx, order.body, &format!("{effect}-{}", calls.get()), publishes).await?;
+            let call = calls.fetch_add(1, Ordering::Relaxed) + 1;
+            pack(tx, order.body, &format!("{effect}-{call}"), publishes).await.map_err(anyhow::Error::msg)?;
         }
-        Ok::<(), String>(())
-    };
-    consumer.on_batch(TOPIC, packs).in_order().deliver_batch(messages).await
+        Ok(())
+    });
+    consumer.in_order().deliver_batch(messages).await
 }
 
 /// Writes one packet. With `publishes`, it also publishes a message about it.

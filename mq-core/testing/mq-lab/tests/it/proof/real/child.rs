@@ -6,7 +6,7 @@ use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, PushConsumer, Recei
 use sqlx::postgres::{PgPool, PgPoolOptions};
 use sqlx::{Connection, PgConnection};
 use tokio::sync::mpsc;
-use txn_sdk::{Consumer, Handlers, Inbox, Msg, Transaction, TxnProducer, failpoints};
+use txn_sdk::{Consumer, Inbox, Msg, Transaction, TxnProducer, failpoints};
 
 use super::TOPIC;
 
@@ -114,11 +114,12 @@ async fn insert_order(tx: &mut PgConnection, order: &str) -> sqlx::Result<bool> 
     Ok(insert.execute(tx).await?.rows_affected() == 1)
 }
 
-fn packs(name_servers: &str, database: PgPool) -> Consumer<Inbox<PgPool>, impl Handlers<Inbox<PgPool>>> {
+fn packs(name_servers: &str, database: PgPool) -> Consumer<Inbox<PgPool>> {
     let consumer = Consumer::builder(name_servers).group("red-packet").inbox(Inbox::new(database));
     consumer.on(TOPIC, async |tx: &mut Transaction<PgPool>, order: Msg<String>| {
         let insert = sqlx::query("INSERT INTO packets (name) VALUES ($1)").bind(order.body);
-        insert.execute(&mut **tx).await.map(drop)
+        insert.execute(&mut **tx).await?;
+        Ok(())
     })
 }
 

@@ -8,27 +8,30 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use mq_bench::statistics::median;
+use mq_protocol::ids::UnixMillis;
 use mq_testkit::cluster::create_topics;
 use sea_orm::DatabaseConnection;
 use sqlx::{MySqlPool, PgPool, SqlitePool};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
-use txn_sdk::{Consumer, ConsumerCounters, Database, Handlers, Inbox, Message, Msg, Transaction, TxnProducer};
+use tokio::time::{Instant, sleep_until};
+use txn_sdk::{Consumer, ConsumerCounters, Database, HandlerResult, Inbox, Message, Msg, Transaction, TxnProducer};
 
 use crate::bench::txn::backlog::{QUEUES, handled, measure_rate, wait_until_handled};
 use crate::bench::txn::database::{OrderDatabase, execute_with_sea_orm};
 use crate::bench::txn::pacer::OrderPacer;
 
-pub(super) const BACKLOG_TOPIC: &str = "BACKLOG";
+pub(crate) const BACKLOG_TOPIC: &str = "BACKLOG";
 /// Nobody consumes what the handlers publish.
 const EFFECTS_TOPIC: &str = "EFFECTS";
 const LINGER: Duration = Duration::from_millis(20);
-/// The pool has a connection for each handler of the SDK's default concurrency.
-const CONNECTIONS: u32 = 20;
+/// The pool has a connection for each handler of the SDK's default concurrency, and one that they leave free.
+const CONNECTIONS: u32 = 21;
 /// With several writers, a slow commit does not delay the next order.
 const WRITERS: usize = 8;
 /// The pools open their connections in this time.
 const WARMUP_SECONDS: f64 = 0.5;
+/// A run has many clean-ups, and each one has some thousand rows to delete.
+const CLEANUP_INTERVAL: Duration = Duration::from_millis(250);
 /// A handler returns before its commit, so only the database knows when an effect was committed.
 const SELECT_LATENCIES_MS: &str = "
     SELECT 1000 * date_part('epoch', pg_xact_commit_timestamp(effects.xmin) - pg_xact_commit_timestamp(orders.xmin))
@@ -80,6 +83,12 @@ pub(crate) struct InboxServiceBenchOptions {
     /// Uses sea-orm. It needs PostgreSQL.
     #[arg(long, conflicts_with_all = ["batch", "publish"])]
     sea_orm: bool,
+    /// Cleans the inbox under the backlog, by a clock that starts at this Unix time.
+    #[arg(long, conflicts_with = "sea_orm")]
+    expiry_start_ms: Option<i64>,
+    /// How far each handled message advances the clock of the clean-up.
+    #[arg(long, default_value_t = 0)]
+    expiry_step_ms: i64,
 }
 
 #[tokio::main]
@@ -98,45 +107,90 @@ async fn run_on<D: OrderDatabase>(options: &InboxServiceBenchOptions) -> Result<
         InboxMetric::Latency | InboxMetric::Commits => options.group.as_str(),
     };
     Box::pin(create_topics(&options.name_servers, &[topic, EFFECTS_TOPIC], QUEUES as u32)).await?;
-    let builder = Consumer::builder(&options.name_servers).group(&options.group);
     if options.sea_orm {
         let database = DatabaseConnection::from(PgPool::open(&options.database, CONNECTIONS).await?);
+        let builder = Consumer::builder(&options.name_servers).group(&options.group);
         let consumer = builder.inbox(Inbox::new(database)).on(topic, async |tx, order: Msg<i64>| {
-            execute_with_sea_orm(&**tx, "INSERT INTO effects (id) VALUES ($1)", &[order.body]).await
+            execute_with_sea_orm(&**tx, "INSERT INTO effects (id) VALUES ($1)", &[order.body]).await?;
+            Ok(())
         });
-        return measure(consumer, options).await;
+        return Box::pin(measure(consumer, None, options)).await;
     }
     let database = D::open(&options.database, CONNECTIONS).await?;
     let txn = Box::pin(TxnProducer::connect(&options.name_servers, &database, &options.group, [EFFECTS_TOPIC])).await?;
-    let mut consumer = builder.inbox(Inbox::for_producer(&txn));
-    if matches!(options.metric, InboxMetric::Commits) {
-        consumer = consumer.linger(LINGER);
-    }
-    let value = if options.batch {
-        measure(consumer.on_batch(topic, async |tx, orders| handle(tx, orders, options.publish).await), options).await
-    } else {
-        measure(consumer.on(topic, async |tx, order| handle(tx, vec![order], options.publish).await), options).await
-    };
+    let inbox = Inbox::for_producer(&txn);
+    let expiry = options.expiry_start_ms.map(|start_ms| SimulatedExpiry {
+        cleaner: build_consumer(inbox.clone().delete_delay(Duration::ZERO), topic, options),
+        start_ms,
+        step_ms: options.expiry_step_ms,
+    });
+    let value = Box::pin(measure(build_consumer(inbox, topic, options), expiry, options)).await;
     txn.shutdown().await;
     value
 }
 
-async fn handle<D: OrderDatabase>(tx: &mut Transaction<D>, orders: Vec<Msg<i64>>, publishes: bool) -> Result<()> {
+fn build_consumer<D: OrderDatabase>(
+    inbox: Inbox<D>,
+    topic: &str,
+    options: &InboxServiceBenchOptions,
+) -> Consumer<Inbox<D>> {
+    let mut consumer = Consumer::builder(&options.name_servers).group(&options.group).inbox(inbox);
+    if matches!(options.metric, InboxMetric::Commits) {
+        consumer = consumer.linger(LINGER);
+    }
+    let publishes = options.publish;
+    if options.batch {
+        consumer.on_batch(topic, async move |tx, orders: Vec<Msg<i64>>| handle(tx, orders, publishes).await)
+    } else {
+        consumer.on(topic, async move |tx, order: Msg<i64>| handle(tx, vec![order], publishes).await)
+    }
+}
+
+async fn handle<D: OrderDatabase>(tx: &mut Transaction<D>, orders: Vec<Msg<i64>>, publishes: bool) -> HandlerResult {
     if publishes {
         orders.iter().try_for_each(|order| tx.publish(Message::json(EFFECTS_TOPIC, &order.body)))?;
     }
-    Ok(D::insert_effects(tx, orders.iter().map(|order| order.body).collect()).await?)
+    let ids = orders.iter().map(|order| order.body).collect();
+    Ok(D::insert_effects(tx, ids).await?)
 }
 
-async fn measure<D: Database, H: Handlers<Inbox<D>>>(
-    consumer: Consumer<Inbox<D>, H>,
+/// Runs the SDK's clean-up by a clock that advances with each handled message.
+struct SimulatedExpiry<D: Database> {
+    cleaner: Consumer<Inbox<D>>,
+    start_ms: i64,
+    step_ms: i64,
+}
+
+impl<D: Database> SimulatedExpiry<D> {
+    /// Returns only if it fails.
+    async fn run(&self, counters: &ConsumerCounters) -> Result<()> {
+        // The cleaner must not catch up before the load begins.
+        wait_until_handled(counters, 1).await?;
+        loop {
+            let now = UnixMillis(self.start_ms + handled(counters) as i64 * self.step_ms);
+            let next_round = Instant::now() + CLEANUP_INTERVAL;
+            Box::pin(self.cleaner.clean(now)).await?;
+            sleep_until(next_round).await;
+        }
+    }
+}
+
+async fn measure<D: Database>(
+    consumer: Consumer<Inbox<D>>,
+    expiry: Option<SimulatedExpiry<D>>,
     options: &InboxServiceBenchOptions,
 ) -> Result<f64> {
     let counters = consumer.counters();
     let mut value = None;
     let measurement = async {
         value = Some(match options.metric {
-            InboxMetric::DrainRate => drain_rate(&counters, options).await,
+            InboxMetric::DrainRate => match &expiry {
+                Some(expiry) => tokio::select! {
+                    rate = drain_rate(&counters, options) => rate,
+                    Err(error) = expiry.run(&counters) => Err(error),
+                },
+                None => drain_rate(&counters, options).await,
+            },
             InboxMetric::Latency => Box::pin(at_fixed_rate(&counters, options, 200, SELECT_LATENCIES_MS)).await,
             InboxMetric::Commits => Box::pin(at_fixed_rate(&counters, options, 500, SELECT_COMMITS_PER_MESSAGE)).await,
         });
