@@ -25,7 +25,11 @@ async fn run() -> anyhow::Result<ExitCode> {
         _ => process::start(&cli.log),
     }
     // The other commands unwind, so that they remove their temporary files and servers.
-    let _guard = matches!(cli.command, Command::Up(_) | Command::Simulator(_)).then(mq_process::exit_on_panic);
+    let is_service = matches!(
+        cli.command,
+        Command::Up(_) | Command::Simulator(_) | Command::RivalOrders(_) | Command::RivalRedPackets(_)
+    );
+    let _guard = is_service.then(mq_process::exit_on_panic);
     let shutdown = process::shutdown_on_signals()?;
     match cli.command {
         Command::Solve => solve()?,

@@ -30,7 +30,7 @@ pub async fn connect(
 
 /// Waits for the brokers. Fails if they are Apache's, which have no commit order and cannot delay a transactional message.
 pub(crate) async fn require_checkback(txn: TxnProducer<DatabaseConnection>, topic: &'static str) -> anyhow::Result<()> {
-    txn.registered().await;
+    txn.registered().await?;
     txn.producer().check_known_capabilities(&Message::new(topic, "{}").in_commit_order("any")).context(
         "the shop needs Checkback's broker, and does not run on Apache RocketMQ: start `mq up`, and set NAMESRV_ADDR",
     )

@@ -163,7 +163,7 @@ async fn serve(databases: Vec<ConfiguredDatabase>, name_servers: &str, listen: O
         let listener = Listener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
         tracing::info!(address = %listener.local_addr()?, "serving probes and metrics");
         let server = http::serve(listener, checker.clone(), registry, shutdown.clone());
-        tokio::spawn(mq_process::essential("the HTTP server", server));
+        mq_process::spawn(server);
     }
     shutdown.run_until_cancelled(checker.opened()).await.transpose().context("the checker cannot start")?;
     shutdown.cancelled().await;

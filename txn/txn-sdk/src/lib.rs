@@ -67,8 +67,8 @@
 //! * Call [`TxnProducer::shutdown`] before the process exits. Otherwise the last messages wait for a checkback.
 //! * The broker keeps messages and dead letters for `fileReservedTime`, 72 hours by default. What is not consumed by then is
 //!   deleted. The broker warns before, in its log, its metrics and its console.
-//! * If a background task of the SDK panics, the process exits with status 101. A panic in a handler only fails its
-//!   delivery.
+//! * If a background task of the SDK panics, its producer or consumer stops, and returns a [`TaskPanicError`] from then on.
+//!   The SDK never exits the process. A panic in a handler only fails its delivery.
 //!
 //! # How
 //!
@@ -138,7 +138,7 @@ pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};
 pub use marker::{CommittedMarker, MarkerInsertError, MarkerList, MarkerOptions, MarkerStore, assign_new_identity};
 pub use metrics::MetricSample;
 pub use mq_client::{
-    Credentials, InboxStatus, Message, ReceivedMessage, Secret, SecurityError, SecurityOptions, Verdict,
+    Credentials, InboxStatus, Message, ReceivedMessage, Secret, SecurityError, SecurityOptions, TaskPanicError, Verdict,
 };
 #[cfg(feature = "tls")]
 pub use mq_client::{TlsConnector, TlsError};

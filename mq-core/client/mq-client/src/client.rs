@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use mq_process::Supervisor;
 use mq_protocol::ByteString;
 use mq_protocol::body::{
     self, CheckerRole, ConsumeDirectlyResult, ConsumerData, ConsumerOffsetsByClient, HeartbeatData, InboxStatus,
@@ -70,6 +71,8 @@ pub struct ClientOptions {
     pub route_interval: Duration,
     /// The credentials and the TLS options. `None`: [`Client::new`] takes them from [`SecurityOptions::from_env`].
     pub security: Option<SecurityOptions>,
+    /// Lets the client [fail](Client::supervisor) together with other tasks. `None`: it gets a supervisor of its own.
+    pub supervisor: Option<Supervisor>,
 }
 
 impl ClientOptions {
@@ -84,6 +87,7 @@ impl ClientOptions {
             heartbeat_interval: Duration::from_secs(30),
             route_interval: Duration::from_secs(30),
             security: None,
+            supervisor: None,
         }
     }
 
@@ -108,7 +112,9 @@ impl SharedClientOrOptions {
     }
 
     pub(crate) fn open(self) -> Result<Client, ClientError> {
-        self.shared.map_or_else(|| Client::new(self.options), Ok)
+        let client = self.shared.map_or_else(|| Client::new(self.options), Ok)?;
+        client.supervisor().check()?;
+        Ok(client)
     }
 }
 
@@ -120,6 +126,7 @@ pub(crate) struct ClientInner {
     pub(crate) id: ByteString,
     pub(crate) options: ClientOptions,
     pub(crate) security: SecurityOptions,
+    pub(crate) supervisor: Supervisor,
     pub(crate) routes: RouteCache,
     pub(crate) cluster: cluster::ClusterState,
     keys: UniqueKeyGenerator,
@@ -199,7 +206,9 @@ impl Client {
     /// [`ClientError::Security`] if the options have no `security`, and [`SecurityOptions::from_env`] fails.
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
         let security = options.security.clone().map_or_else(SecurityOptions::from_env, Ok)?;
-        let names = NameServers::new(&options.name_servers, options.request_timeout, security.clone())?;
+        let supervisor = options.supervisor.clone().unwrap_or_default();
+        let names =
+            NameServers::new(&options.name_servers, options.request_timeout, security.clone(), supervisor.clone())?;
         let ip = local_ip(names.first());
         let instance = options.instance.clone().unwrap_or_else(random_id::client_instance);
         let inner = Arc::new_cyclic(|me: &Weak<ClientInner>| {
@@ -209,8 +218,9 @@ impl Client {
                 routes: RouteCache::new(names),
                 cluster: cluster::ClusterState::default(),
                 keys: UniqueKeyGenerator::new(ip),
-                pool: ConnectionPool::new(inbound, options.connect_timeout, security.clone()),
+                pool: ConnectionPool::new(inbound, options.connect_timeout, security.clone(), supervisor.clone()),
                 security,
+                supervisor,
                 requests: PendingReplies::default(),
                 producers: Mutex::default(),
                 consumers: Mutex::default(),
@@ -227,15 +237,15 @@ impl Client {
         });
         let heartbeat_interval = inner.options.heartbeat_interval;
         let route_interval = inner.options.route_interval;
-        tokio::spawn(mq_process::essential(
+        inner.supervisor.spawn(
             "the heartbeat task",
             run_heartbeats(Arc::downgrade(&inner), inner.closed.clone(), heartbeat_interval),
-        ));
-        tokio::spawn(mq_process::essential(
+        );
+        inner.supervisor.spawn(
             "the route refresh task",
             run_route_refresh(Arc::downgrade(&inner), inner.closed.clone(), route_interval),
-        ));
-        tokio::spawn(mq_process::essential("the failover task", failover::MasterWatcher::new(&inner).run()));
+        );
+        inner.supervisor.spawn("the failover task", failover::MasterWatcher::new(&inner).run());
         Ok(Self(inner))
     }
 
@@ -252,6 +262,15 @@ impl Client {
         let capabilities = self.0.capabilities.lock();
         let list = capabilities.get(broker_address).map_or("", |list| list);
         list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Returns the supervisor of the background tasks of this client, and of its producers and consumers.
+    ///
+    /// If one of them panics, the client fails: all tasks and running handlers are cancelled, the connections close, and later
+    /// requests return [`RequestError::TaskPanicked`]. Brokers treat the client like a process that has crashed.
+    #[must_use]
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.0.supervisor
     }
 
     /// Closes every connection. Producers and consumers of this client fail from now on.

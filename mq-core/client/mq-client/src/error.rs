@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use mq_net::round_timeout;
+use mq_process::TaskPanicError;
 use mq_protocol::ByteString;
 use mq_protocol::codes::{request, response};
 use mq_protocol::rejections;
@@ -67,6 +68,9 @@ pub enum RequestError {
         /// The largest size of a frame, in bytes.
         limit: usize,
     },
+    /// The client has [failed](crate::Client::supervisor). The request was not sent, and a retry does not help.
+    #[error(transparent)]
+    TaskPanicked(#[from] TaskPanicError),
 }
 
 impl RequestError {
@@ -262,6 +266,12 @@ pub enum ClientError {
 impl From<RequestError> for ClientError {
     fn from(error: RequestError) -> Self {
         Self::Call(error.into())
+    }
+}
+
+impl From<TaskPanicError> for ClientError {
+    fn from(error: TaskPanicError) -> Self {
+        RequestError::TaskPanicked(error).into()
     }
 }
 

@@ -14,8 +14,8 @@
 //! Credentials and TLS come from the environment ([`SecurityOptions::from_env`]), unless a builder gets `security`. TLS
 //! needs the cargo feature `tls`.
 //!
-//! If a background task of the client panics, the process exits with status 101, so that it does not run on without
-//! heartbeats or consumers. A panic in a message handler only makes its messages come again.
+//! If a background task of the client panics, the client fails with all its producers and consumers, and the process
+//! continues: see [`Client::supervisor`]. A panic in a message handler only makes its messages come again.
 
 #![deny(missing_docs, clippy::missing_errors_doc)]
 
@@ -48,6 +48,7 @@ pub use message::{Message, ReceivedMessage};
 pub use mq_auth::{Credentials, Secret};
 #[cfg(feature = "tls")]
 pub use mq_net::{TlsConnector, TlsError};
+pub use mq_process::{Supervisor, TaskPanicError};
 pub use mq_protocol::body::{CheckerRole, InboxStatus, MessageQueue, StuckKey, TxnActionRequest};
 pub use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 pub use mq_protocol::properties::{Properties, name as property};

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mq_process::Supervisor;
 use mq_protocol::ByteString;
 use mq_protocol::body::{ClusterInfo, TopicRoute};
 use mq_protocol::codes::{request, response};
@@ -42,7 +43,12 @@ pub(crate) struct NameServers {
 
 impl NameServers {
     /// Takes addresses in the form of `NAMESRV_ADDR`, separated by `;`, a comma or a blank.
-    pub(crate) fn new(addresses: &str, timeout: Duration, security: SecurityOptions) -> Result<Self, ClientError> {
+    pub(crate) fn new(
+        addresses: &str,
+        timeout: Duration,
+        security: SecurityOptions,
+        supervisor: Supervisor,
+    ) -> Result<Self, ClientError> {
         let addresses: Vec<ByteString> =
             addresses.split([';', ',', ' ']).map(str::trim).filter(|part| !part.is_empty()).map(Into::into).collect();
         if addresses.is_empty() {
@@ -53,7 +59,7 @@ impl NameServers {
         }
         let handler = Arc::new(NoopInboundHandler);
         let inbound: Weak<dyn InboundHandler> = Arc::downgrade(&(handler.clone() as Arc<dyn InboundHandler>));
-        let pool = ConnectionPool::new(inbound, timeout, security);
+        let pool = ConnectionPool::new(inbound, timeout, security, supervisor);
         let failed_at = Mutex::new(vec![None; addresses.len()]);
         Ok(Self { addresses, pool, _inbound: handler, last_good: AtomicUsize::new(0), failed_at, timeout })
     }

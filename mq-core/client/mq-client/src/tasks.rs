@@ -5,7 +5,7 @@ use tokio::task::JoinSet;
 /// Waits until all tasks have ended, and resumes the first panic.
 ///
 /// A runtime that shuts down cancels these tasks while their parent may still run. `JoinSet::join_all` would then panic,
-/// and the panic of a background task ends the user's process.
+/// and the panic of a background task fails the client.
 pub(crate) async fn wait_for_all(mut tasks: JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended

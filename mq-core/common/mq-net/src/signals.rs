@@ -43,6 +43,7 @@ pub fn shutdown_on_signals(policy: SignalPolicy) -> io::Result<CancellationToken
     Ok(shutdown)
 }
 
+#[allow(clippy::disallowed_methods, reason = "the program has chosen `ExitOnSecondSignal`")]
 fn on_signal(policy: SignalPolicy, shutdown: &CancellationToken) {
     let is_first = !shutdown.is_cancelled();
     // Cancelled before the log line, because writing to a closed terminal may fail or block.

@@ -6,9 +6,11 @@ mod child;
 #[cfg(feature = "program")]
 pub mod log;
 mod panic;
+mod supervisor;
 mod task;
 
 #[cfg(feature = "program")]
 pub use self::child::{Process, Signal};
-pub use self::panic::{EXIT_STATUS, ExitOnPanicGuard, PanicError, catch, catch_async, essential, exit_on_panic};
+pub use self::panic::{EXIT_STATUS, ExitOnPanicGuard, PanicError, catch, catch_async, exit_on_panic};
+pub use self::supervisor::{Supervisor, TaskPanicError};
 pub use self::task::{BoxFuture, join, run_blocking, spawn, spawn_blocking};

@@ -135,6 +135,7 @@ pub fn print_error(message: &str) {
 }
 
 /// Exits like [`clap::Error::exit`], but prints JSON if the rejected command line or the environment asks for it.
+#[allow(clippy::disallowed_methods, reason = "only programs parse a command line")]
 pub fn exit_with_usage(error: &clap::Error) -> ! {
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let mut parts = words.iter().flat_map(|word| word.splitn(2, '=')).skip_while(|part| *part != "--log-format");

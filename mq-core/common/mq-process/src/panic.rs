@@ -4,7 +4,7 @@
 //! flushes or consumes. A service manager restarts a process that exits, and recovery handles that like any crash.
 //!
 //! - A program calls [`exit_on_panic`], which covers all its tasks and threads, also those of other crates.
-//! - A library cannot rely on that, so it wraps its long-running tasks in [`essential`].
+//! - A library never exits. It runs its background tasks in a [`Supervisor`](crate::Supervisor), which fails its handle.
 //! - One bad request or message must not take a server down. Code that handles one runs in [`catch`] or [`catch_async`].
 
 use std::cell::Cell;
@@ -14,8 +14,6 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
-
-use crate::BoxFuture;
 
 /// The exit status after a panic. Rust uses the same one for a panic of the main thread.
 pub const EXIT_STATUS: i32 = 101;
@@ -61,16 +59,10 @@ pub fn exit_on_panic() -> ExitOnPanicGuard {
     panic::set_hook(Box::new(move |info| {
         print(info);
         if is_armed.load(Ordering::Relaxed) && !IS_CAUGHT.get() {
-            exit("a task or thread");
+            exit();
         }
     }));
     guard
-}
-
-/// Runs `task`, and ends the process with [`EXIT_STATUS`] if it panics. `name` completes the sentence "... panicked".
-pub fn essential<'a, T: 'a>(name: &'static str, task: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
-    let task = catch_async(task);
-    Box::pin(async move { task.await.unwrap_or_else(|_| exit(name)) })
 }
 
 /// Runs `work`. A panic becomes an error, and does not end the process.
@@ -90,11 +82,12 @@ pub fn catch_async<F: Future>(work: F) -> impl Future<Output = Result<F::Output,
     })
 }
 
-fn exit(name: &str) -> ! {
-    let message = format!("{name} panicked, so the process exits; restart it, and report this bug");
+#[allow(clippy::disallowed_methods, reason = "the program has called `exit_on_panic`")]
+fn exit() -> ! {
+    let message = "a task or thread panicked, so the process exits; restart it, and report this bug";
     // The logger is bypassed, because the panic may have come from it.
     if let Some(print) = ERROR_PRINTER.get() {
-        print(&message);
+        print(message);
     } else {
         let _ = writeln!(std::io::stderr(), "error: {message}");
     }

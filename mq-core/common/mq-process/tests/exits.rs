@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::process::Command;
 use std::task::{Context, Waker};
 
-use mq_process::{EXIT_STATUS, catch, catch_async, essential, exit_on_panic};
+use mq_process::{EXIT_STATUS, Supervisor, catch, catch_async, exit_on_panic};
 
 const CASE: &str = "PANIC_CASE";
 
@@ -23,7 +23,9 @@ fn play(case: &str) {
         "program: request" => || assert!(catch(fail).is_err()),
         "program: async request" => || poll_once(catch_async(async { fail() })),
         "program: thread after a request" => || catch(fail).unwrap_or_else(|_| fail()),
-        "library: essential task" => || poll_once(essential("the task", async { fail() })),
+        "program: supervised task" | "library: supervised task" => {
+            || poll_once(Supervisor::default().supervise("the task", async { fail() }))
+        }
         _ => fail,
     };
     let _guard = guard.filter(|_| case != "program: shutdown");
@@ -41,7 +43,8 @@ fn only_a_panic_in_the_background_ends_the_process() {
         ("program: async request", 0),
         ("program: thread after a request", EXIT_STATUS),
         ("program: shutdown", 0),
-        ("library: essential task", EXIT_STATUS),
+        ("program: supervised task", EXIT_STATUS),
+        ("library: supervised task", 0),
         ("library: thread of the application", 0),
     ] {
         let program = std::env::current_exe().expect("the test knows its program");

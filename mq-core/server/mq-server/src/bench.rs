@@ -31,11 +31,14 @@ pub(crate) fn run(options: &BenchOptions) -> Result<()> {
     let address = options.grpc_addr.as_ref().or(target.namesrv.as_ref()).unwrap_or(&target.addr);
     let security = mq_bench::block_on(options.security.resolve(address))?;
     target.security = security;
-    let report = if options.grpc || options.grpc_addr.is_some() {
-        mq_bench::block_on(scenario.run_grpc(options.grpc_addr.as_deref()))?
-    } else {
-        mq_bench::block_on(scenario.run())?
-    };
+    let report = mq_bench::block_on(async {
+        let _guard = mq_process::exit_on_panic();
+        if options.grpc || options.grpc_addr.is_some() {
+            Box::pin(scenario.run_grpc(options.grpc_addr.as_deref())).await
+        } else {
+            scenario.run().await
+        }
+    })?;
     match options.output {
         OutputFormat::Table => print_line(&report),
         OutputFormat::Json => print_line(serde_json::to_string(&report)?),

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use mq_client::{CheckResponse, HalfReceipt, TransactionCheck, Verdict};
+use mq_client::{CheckResponse, HalfReceipt, Supervisor, TransactionCheck, Verdict};
 use tokio::{
     sync::{Semaphore, mpsc, oneshot},
     time::{sleep, timeout},
@@ -45,6 +45,7 @@ pub(super) struct DatabaseTask {
     pub(super) groups: Vec<Arc<GroupChecker>>,
     pub(super) table: Arc<DatabaseTable>,
     pub(super) tasks: TaskTracker,
+    pub(super) supervisor: Supervisor,
 }
 
 impl DatabaseTask {
@@ -69,7 +70,7 @@ impl DatabaseTask {
         let stopped = CancellationToken::new();
         let _stop_on_drop = stopped.clone().drop_guard();
         let cleaner = AllGroupsCleaner::new(&database, self.options.consumer_groups.clone());
-        tokio::spawn(mq_process::essential("the inbox cleanup task", cleaner.run_until(stopped.clone())));
+        self.supervisor.spawn("the inbox cleanup task", cleaner.run_until(stopped.clone()));
         if let Some(first) = stores.first() {
             let mut responders = BTreeMap::new();
             for (markers, group) in stores.iter().zip(&self.groups) {
@@ -99,14 +100,14 @@ impl DatabaseTask {
         let fences = markers.with_options(|options| options.lock_timeout = FENCE_LOCK_TIMEOUT);
         let watching = MarkerWatcher::new(responder.watched.clone(), &fences).run_until(stopped.clone());
         let watching = Box::pin(watching).in_current_span();
-        self.tasks.spawn(mq_process::essential("the marker watcher", async move {
+        self.tasks.spawn(self.supervisor.supervise("the marker watcher", async move {
             watching.await;
             // This ends the queue, and with it the task that sends late verdicts.
             drop(late_verdicts);
         }));
-        tokio::spawn(mq_process::essential("the marker cleanup task", markers.cleaner().run_until(stopped.clone())));
+        self.supervisor.spawn("the marker cleanup task", markers.cleaner().run_until(stopped.clone()));
         let sending = group.clone().send_late_verdicts(markers.database_id(), queue);
-        self.tasks.spawn(mq_process::essential("the task for late verdicts", sending));
+        self.tasks.spawn(self.supervisor.supervise("the task for late verdicts", sending));
         responder
     }
 }

@@ -15,7 +15,7 @@ use std::{
 use futures_util::{StreamExt, stream};
 use mq_client::{
     CheckResponse, CheckerRole, Client, ClientError, ClientOptions, Producer, ReceivedMessage, SecurityOptions,
-    TransactionCheck, Verdict,
+    Supervisor, TransactionCheck, Verdict,
 };
 use mq_protocol::topic;
 use parking_lot::Mutex;
@@ -45,6 +45,7 @@ pub(super) struct GroupOptions {
     pub(super) name_servers: String,
     pub(super) security: Option<SecurityOptions>,
     pub(super) topics: BTreeSet<String>,
+    pub(super) supervisor: Supervisor,
 }
 
 /// Each group has a client of its own, because a broker denies a whole heartbeat, and limits the checks of a connection.
@@ -118,10 +119,11 @@ impl GroupChecker {
 
     async fn connect_when_permitted(self: &Arc<Self>) -> Producer {
         loop {
-            let GroupOptions { name_servers, security, topics } = self.options.clone();
+            let GroupOptions { name_servers, security, topics, supervisor } = self.options.clone();
             let group = Arc::downgrade(self);
             let builder = Producer::builder(name_servers)
                 .client_options(|options| options.security = security)
+                .client_options(|options| options.supervisor = Some(supervisor))
                 .group(self.name.clone())
                 .topics(topics)
                 .checker_role(CheckerRole::Dedicated)

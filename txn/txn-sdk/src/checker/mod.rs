@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, join_all};
-use mq_client::SecurityOptions;
+use mq_client::{SecurityOptions, Supervisor};
 use tokio::time::{sleep, timeout};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
@@ -61,7 +61,8 @@ impl CheckedDatabase {
     pub fn new<D: Database>(database: D, mut options: CheckedDatabaseOptions) -> Self {
         options.groups.sort();
         options.groups.dedup();
-        let run = move |task: DatabaseTask| mq_process::essential("the task of a database", task.run(database));
+        let run =
+            move |task: DatabaseTask| task.supervisor.clone().supervise("the task of a database", task.run(database));
         Self { options, run: Box::new(run) }
     }
 }
@@ -81,6 +82,7 @@ pub struct TxnChecker {
     table: Arc<DatabaseTable>,
     groups: BTreeMap<String, Arc<GroupChecker>>,
     tasks: TaskTracker,
+    supervisor: Supervisor,
     stopped: CancellationToken,
     _stop_on_drop: DropGuard,
 }
@@ -121,25 +123,29 @@ impl TxnChecker {
     ) -> Result<Self, BuildError> {
         let entries = databases.iter().map(|database| DatabaseEntry::new(&database.options));
         let table = Arc::new(DatabaseTable::new(entries.collect()));
+        let supervisor = Supervisor::default();
         let mut groups = BTreeMap::new();
         for (name, topics) in topics_by_group(&databases)? {
-            let options = GroupOptions { name_servers: name_servers.to_owned(), security: security.cloned(), topics };
+            let supervisor = supervisor.clone();
+            let options =
+                GroupOptions { name_servers: name_servers.to_owned(), security: security.cloned(), topics, supervisor };
             groups.insert(name.clone(), Arc::new(GroupChecker::new(name, options, table.clone())?));
         }
         let tasks = TaskTracker::new();
         let stopped = CancellationToken::new();
         for group in groups.values() {
-            let running = mq_process::essential("the task of a group", group.clone().run());
+            let running = supervisor.supervise("the task of a group", group.clone().run());
             tokio::spawn(stopped.clone().run_until_cancelled_owned(running));
         }
         for (index, CheckedDatabase { options, run }) in databases.into_iter().enumerate() {
             // A span of this level names the database at every log level.
             let span = tracing::error_span!("checker", database = %options.name);
             let groups = options.groups.iter().map(|name| groups[name].clone()).collect();
-            let task = DatabaseTask { index, options, groups, table: table.clone(), tasks: tasks.clone() };
+            let supervisor = supervisor.clone();
+            let task = DatabaseTask { index, options, groups, table: table.clone(), tasks: tasks.clone(), supervisor };
             tokio::spawn(stopped.clone().run_until_cancelled_owned(run(task)).instrument(span));
         }
-        Ok(Self { table, groups, tasks, _stop_on_drop: stopped.clone().drop_guard(), stopped })
+        Ok(Self { table, groups, tasks, supervisor, _stop_on_drop: stopped.clone().drop_guard(), stopped })
     }
 
     /// Waits until one database is opened and probed.
@@ -147,8 +153,13 @@ impl TxnChecker {
     /// # Errors
     ///
     /// [`BuildError::NoDatabaseOpened`] if all databases fail for another reason than an outage, such as a wrong password.
+    /// [`BuildError::TaskPanicked`] if a background task has panicked. All [databases](Self::databases) then have that error.
     pub async fn opened(&self) -> Result<(), BuildError> {
-        self.table.opened().await.map_err(BuildError::NoDatabaseOpened)
+        tokio::select! {
+            biased;
+            error = self.supervisor.failed() => Err(error.into()),
+            opened = self.table.opened() => opened.map_err(BuildError::NoDatabaseOpened),
+        }
     }
 
     /// Says whether at least one broker, and all brokers of [its topics](CheckedDatabaseOptions::topics), can ask this checker about each group.
@@ -164,9 +175,10 @@ impl TxnChecker {
     /// producer group it also fails if the database rejects the writes of a check, or has a changed or duplicate id.
     #[must_use]
     pub fn databases(&self) -> Vec<CheckedDatabaseStatus> {
+        let panic = self.supervisor.check().err().map(|error| error.to_string());
         let status = |entry: &DatabaseEntry| CheckedDatabaseStatus {
             name: entry.name.clone(),
-            error: entry.error().map(str::to_owned),
+            error: panic.as_deref().or(entry.error()).map(str::to_owned),
         };
         self.table.read().iter().map(status).collect()
     }

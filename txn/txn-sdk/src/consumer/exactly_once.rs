@@ -65,7 +65,7 @@ impl<D: Database> DeliveryBackend for Inbox<D> {
     ) -> Result<(), DatabaseError> {
         self.prepare_group(group).await?;
         for cleaner in self.cleaners(group)? {
-            tokio::spawn(mq_process::essential("the inbox cleanup task", cleaner.run_until(stopped.clone())));
+            counters.supervisor.spawn("the inbox cleanup task", cleaner.run_until(stopped.clone()));
         }
         for (index, shard) in self.shards.iter().enumerate() {
             let Some(mut check) = HealthCheck::new(shard.database()?) else { continue };
@@ -73,9 +73,9 @@ impl<D: Database> DeliveryBackend for Inbox<D> {
             let _ = Box::pin(check.run(false)).await;
             let monitor = Box::pin(availability::monitor(check, counters.shards.clone(), index));
             let stopped = stopped.clone();
-            tokio::spawn(mq_process::essential("the database's health check", async move {
+            counters.supervisor.spawn("the database's health check", async move {
                 stopped.run_until_cancelled(monitor).await;
-            }));
+            });
         }
         Ok(())
     }

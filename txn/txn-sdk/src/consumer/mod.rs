@@ -21,7 +21,7 @@ mod suspects;
 
 use std::{sync::Arc, time::Duration};
 
-use mq_client::{ReceivedMessage, SecurityOptions};
+use mq_client::{ReceivedMessage, SecurityOptions, Supervisor};
 
 use crate::database::Database;
 use crate::metrics::{MetricSample, TxnCounters};
@@ -70,15 +70,17 @@ impl ConsumerBuilder {
 
     /// Handlers write to the database of `inbox`, which lets each message have its effect once.
     pub fn inbox<D: Database>(self, inbox: Inbox<D>) -> Consumer<Inbox<D>> {
-        self.with_mode(inbox)
+        // A consumer fails with its producer. Otherwise handlers that publish would use up the retries of all messages.
+        let producer = inbox.shards.first().and_then(|shard| shard.producer.clone());
+        self.with_mode(inbox, producer.map(|producer| producer.supervisor.clone()).unwrap_or_default())
     }
 
     /// Handlers get no transaction, and may get a message more than once. Use it to call a partner or Redis: see [`AtLeastOnce`].
     pub fn at_least_once(self) -> Consumer<AtLeastOnce> {
-        self.with_mode(AtLeastOnce { outage_probe: None })
+        self.with_mode(AtLeastOnce { outage_probe: None }, Supervisor::default())
     }
 
-    fn with_mode<M: DeliveryMode>(self, mode: M) -> Consumer<M> {
+    fn with_mode<M: DeliveryMode>(self, mode: M, supervisor: Supervisor) -> Consumer<M> {
         let Self { name_servers, security, group } = self;
         Consumer {
             group,
@@ -96,6 +98,7 @@ impl ConsumerBuilder {
                 instance: None,
                 offset_commit_interval: mq_client::PushOptions::default().commit_interval,
                 is_ordered: false,
+                supervisor,
             },
             subscriptions: SubscriptionTable::default(),
             counters: Arc::default(),
@@ -139,21 +142,24 @@ struct ConsumerOptions {
     offset_commit_interval: Duration,
     instance: Option<String>,
     is_ordered: bool,
+    supervisor: Supervisor,
 }
 
 /// The counters of a consumer.
 #[derive(Clone, Debug)]
 pub struct ConsumerCounters {
+    supervisor: Supervisor,
     counters: Arc<TxnCounters>,
     shards: Arc<[ShardAvailability]>,
 }
 
 impl ConsumerCounters {
     /// Returns false once the inbox's database has been unreachable, silent or read-only for three seconds. Use it for a readiness
-    /// check. It is always true without an inbox, and on SQLite. With shards, it is true while any of them is available.
+    /// check. It is true without an inbox, and on SQLite. With shards, it is true while any of them is available.
+    /// After a [panic](ConsumeError::TaskPanicked), it is false for every kind of consumer.
     #[must_use]
     pub fn is_database_available(&self) -> bool {
-        availability::downtime(&self.shards) < availability::NOT_READY_AFTER
+        self.supervisor.check().is_ok() && availability::downtime(&self.shards) < availability::NOT_READY_AFTER
     }
 
     /// Returns `consumer_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total`,
@@ -273,7 +279,8 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     /// Returns the counters, which stay readable while the consumer runs.
     #[must_use]
     pub fn counters(&self) -> ConsumerCounters {
-        ConsumerCounters { counters: self.counters.clone(), shards: self.shards.clone() }
+        let supervisor = self.options.supervisor.clone();
+        ConsumerCounters { supervisor, counters: self.counters.clone(), shards: self.shards.clone() }
     }
 
     /// Handles one message as if a broker had delivered it. Never fails and never panics. Use it for tests, with

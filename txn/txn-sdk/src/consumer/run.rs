@@ -26,7 +26,7 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// those of a shard that is down leave room for the others.
 const MAX_POSTPONED_MESSAGES: usize = 4096;
 
-/// Why a consumer did not start.
+/// Why a consumer did not start, or has stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConsumeError {
@@ -36,6 +36,9 @@ pub enum ConsumeError {
     /// The client rejected the group, a topic or the name servers, there is no handler, or the consumer is denied.
     #[error(transparent)]
     Client(#[from] Box<ClientError>),
+    /// A background task has panicked, so this consumer has stopped for good.
+    #[error(transparent)]
+    TaskPanicked(#[from] mq_client::TaskPanicError),
     /// Two handlers subscribe to the same messages of this topic.
     #[error("topic {0} has two handlers for the same messages: give them different tags, or different consumer groups")]
     TwoHandlers(String),
@@ -130,7 +133,8 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     ///
     /// # Errors
     ///
-    /// Only the start and a later join can fail. An unreachable broker and a failed delivery are retried.
+    /// An unreachable broker and a failed delivery are retried.
+    /// * [`ConsumeError::TaskPanicked`]: a task of the consumer or of its inbox's producer panicked. Handlers are cancelled.
     /// * [`ConsumeError::Database`]: [`Consumer::prepare`] failed.
     /// * [`ConsumeError::TwoHandlers`], [`ConsumeError::InvalidTags`]: the subscriptions overlap or are invalid.
     /// * [`ConsumeError::DifferentFilters`]: another consumer of the group in this process has other tags.
@@ -160,6 +164,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
                 () = sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {}
                 _ = lease_check.tick() => waiting.retain(PendingDelivery::may_begin),
                 result = &mut membership => return result,
+                error = self.options.supervisor.failed() => return Err(error.into()),
             }
             // With `try_recv` of tokio 1.54 here, a service hung after a lost wake-up.
             let _ = futures_util::poll!(pin!(deliveries.recv_many(&mut arrived, usize::MAX)));
@@ -239,6 +244,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
             .client_options(|options| {
                 options.security.clone_from(&self.options.security);
                 options.instance.clone_from(&self.options.instance);
+                options.supervisor = Some(self.options.supervisor.clone());
             })
             .group(self.group.as_str())
             .consume_from(ConsumeFrom::First)

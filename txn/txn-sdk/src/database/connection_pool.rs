@@ -66,7 +66,7 @@ impl ConnectionPool {
                 idle: Mutex::default(),
             })
         });
-        tokio::spawn(mq_process::essential("the cleanup of idle connections", sweep(Arc::downgrade(&pool))));
+        tokio::spawn(sweep(Arc::downgrade(&pool)));
         pool
     }
 

@@ -2,9 +2,10 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
+use futures_util::FutureExt;
 use mq_client::{
-    CheckResponse, CheckerRole, ClientError, OpenTransactionCountFn, Producer, SecurityOptions, TransactionCheck,
-    Verdict,
+    CheckResponse, CheckerRole, ClientError, OpenTransactionCountFn, Producer, SecurityOptions, Supervisor,
+    TransactionCheck, Verdict,
 };
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
@@ -49,6 +50,9 @@ pub enum BuildError {
     /// A checker could open none of its databases. The text is the error of the first.
     #[error("{0}")]
     NoDatabaseOpened(String),
+    /// A background task has panicked, so this checker has stopped for good.
+    #[error(transparent)]
+    TaskPanicked(#[from] mq_client::TaskPanicError),
     /// There is no shard, or the shards have different engines.
     #[error("a producer needs at least one shard, and all its shards need the same database engine")]
     InvalidShards,
@@ -201,6 +205,7 @@ impl<S> TxnProducerBuilder<S> {
         let role = if sources[0].database_id.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
         let counters = Arc::<TxnCounters>::default();
         let running = TaskTracker::new();
+        let supervisor = Supervisor::default();
         let mut routes = Vec::new();
         let mut shards = Vec::new();
         for ShardSource { checker, responder, database_id } in sources {
@@ -211,6 +216,7 @@ impl<S> TxnProducerBuilder<S> {
                 database_id,
                 outbox: self.outbox,
                 running: running.clone(),
+                supervisor: supervisor.clone(),
                 send_timeout: self.send_timeout,
             };
             routes.push((database_id, responder, parts.watched.clone()));
@@ -224,6 +230,7 @@ impl<S> TxnProducerBuilder<S> {
         };
         let producer = Producer::builder(self.name_servers)
             .client_options(|options| options.security = self.security)
+            .client_options(|options| options.supervisor = Some(supervisor))
             .group(self.group)
             .topics(self.topics)
             .send_timeout(self.send_timeout)
@@ -309,14 +316,14 @@ impl<D: Database> TxnProducerBuilder<D> {
 }
 
 fn spawn_tasks<D: Database>(Shard { shared, checker }: &Shard<MarkerStore<D>>) {
-    tokio::spawn(mq_process::essential("the marker cleanup task", checker.cleaner().run_until(shared.stopped.clone())));
+    shared.supervisor.spawn("the marker cleanup task", checker.cleaner().run_until(shared.stopped.clone()));
     let watcher = MarkerWatcher::new(shared.watched.clone(), checker);
-    tokio::spawn(mq_process::essential("the marker watcher", watcher.run_until(shared.stopped.clone())));
+    let watching = shared.supervisor.supervise("the marker watcher", watcher.run_until(shared.stopped.clone()));
+    // A cancelled watcher leaves its transactions in the list, and a shutdown would wait for them forever.
+    let watched = shared.watched.clone();
+    mq_process::spawn(watching.map(move |()| watched.close()));
     if shared.outbox.is_some() {
-        tokio::spawn(mq_process::essential(
-            "the outbox relay",
-            relay(checker, shared).run_until(shared.stopped.clone()),
-        ));
+        shared.supervisor.spawn("the outbox relay", relay(checker, shared).run_until(shared.stopped.clone()));
     }
 }
 

@@ -48,6 +48,9 @@ pub enum TxnError {
     /// [`TxnProducer::shutdown`](crate::TxnProducer::shutdown) was called.
     #[error("this producer is shutting down")]
     ShuttingDown,
+    /// A background task has panicked, so this producer has stopped for good.
+    #[error(transparent)]
+    TaskPanicked(#[from] mq_client::TaskPanicError),
     /// This topic is not among the builder's [`topics`](crate::TxnProducerBuilder::topics).
     #[error(
         "the producer's builder was not given topic {0}: add it to .topics, so that its brokers can send checkbacks"

@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::{join, try_join_all};
 use mq_client::{
-    ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendFailure, Verdict, property,
+    ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendFailure, Supervisor, Verdict, property,
 };
 use mq_protocol::{ByteString, codes::response};
 use parking_lot::Mutex;
@@ -59,6 +59,7 @@ pub(super) struct ProducerParts {
     pub(super) database_id: Option<DatabaseId>,
     pub(super) outbox: Option<OutboxOptions>,
     pub(super) running: TaskTracker,
+    pub(super) supervisor: Supervisor,
     pub(super) send_timeout: Duration,
 }
 
@@ -81,6 +82,7 @@ pub(crate) struct ProducerState {
     pub(super) watched: Arc<WatchList>,
     /// Open transactions, and ends that run in the background. A shutdown waits for them.
     pub(crate) running: TaskTracker,
+    pub(crate) supervisor: Supervisor,
     pub(crate) stopped: CancellationToken,
     /// Cancelled when a broker has not responded in time during a shutdown. From then on nobody waits for responses.
     pub(crate) abandoned: CancellationToken,
@@ -88,7 +90,7 @@ pub(crate) struct ProducerState {
 
 impl ProducerState {
     pub(super) fn new(producer: Producer, parts: ProducerParts) -> Self {
-        let ProducerParts { topics, counters, watched, database_id, outbox, running, send_timeout } = parts;
+        let ProducerParts { topics, counters, watched, database_id, outbox, running, supervisor, send_timeout } = parts;
         Self {
             producer,
             topics,
@@ -101,6 +103,7 @@ impl ProducerState {
             pending_verdicts: Arc::new(Semaphore::new(MAX_PENDING_VERDICTS)),
             watched,
             running,
+            supervisor,
             stopped: CancellationToken::new(),
             abandoned: CancellationToken::new(),
         }
@@ -186,6 +189,7 @@ impl ProducerState {
     }
 
     pub(super) fn ensure_running(&self) -> Result<(), TxnError> {
+        self.supervisor.check()?;
         if self.stopped.is_cancelled() { Err(TxnError::ShuttingDown) } else { Ok(()) }
     }
 

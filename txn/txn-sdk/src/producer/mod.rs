@@ -18,7 +18,7 @@ mod watcher;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use mq_client::{CheckResponse, ReceivedMessage, Verdict, property};
+use mq_client::{CheckResponse, ReceivedMessage, TaskPanicError, Verdict, property};
 
 use crate::database::{Database, MarkerGroupAndTopic, SdkPool};
 use crate::id::DATABASE_PROPERTY;
@@ -168,11 +168,17 @@ impl<S: VerdictSource> TxnProducer<S> {
     }
 
     /// Waits until brokers can ask this instance about half messages.
-    pub async fn registered(&self) {
+    ///
+    /// # Errors
+    ///
+    /// Fails if a background task has panicked. The producer then never registers again.
+    pub async fn registered(&self) -> Result<(), TaskPanicError> {
         const POLL_INTERVAL: Duration = Duration::from_millis(50);
         while !self.is_registered() {
+            self.shared().supervisor.check()?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// Returns `txn_outcome_total`, `txn_check_total`, `txn_in_doubt` and, with an outbox, `outbox_pending` and its totals.

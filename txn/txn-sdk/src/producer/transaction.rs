@@ -66,7 +66,7 @@ impl<D: Database> TxnProducer<D> {
     ///
     /// # Errors
     ///
-    /// * [`TxnError::ShuttingDown`]: the producer is shutting down.
+    /// * [`TxnError::ShuttingDown`], [`TxnError::TaskPanicked`]: the producer is shutting down, or has failed.
     /// * [`TxnError::ShardRequired`]: the producer has several shards, so call [`TxnProducer::shard`] first.
     /// * [`TxnError::Database`]: the pool has no connection in time, a statement failed, or the synchronous standby is
     ///   unavailable.

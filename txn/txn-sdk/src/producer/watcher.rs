@@ -248,7 +248,7 @@ impl<W: VerdictWaiter> WatchList<W> {
         self.state.lock().remove(id)
     }
 
-    fn close(&self) {
+    pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.looks.clear();

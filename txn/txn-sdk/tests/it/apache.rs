@@ -61,7 +61,7 @@ async fn rejects_checkback_extensions(names: &str) {
         .build()
         .await
         .unwrap();
-    txn.registered().await;
+    txn.registered().await.unwrap();
     let message = || Message::new("PAID_SQLX_SQLITE", "{}");
     for (messages, required) in [
         (vec![message(), message()], "shared-verdict"),

@@ -233,7 +233,7 @@ async fn an_open_transaction_does_not_use_up_its_checks<D: CallerDatabase>(engin
     // A fake broker asks only one client, so another instance of the group needs a broker of its own.
     let other_broker = FakeBroker::start().await;
     let other = producer(&other_broker, pool.clone(), Duration::ZERO).await;
-    other.registered().await;
+    other.registered().await.unwrap();
     let mut tx = begin_order(&pool).await;
     tx.publish(&txn, message("a")).await.unwrap();
     other_broker.add_half(broker.last());
@@ -387,7 +387,7 @@ async fn shutdown_leaves_an_open_transaction_to_a_checkback<D: CallerDatabase>(e
     assert!(broker.last().ends.is_empty());
 
     let successor = producer(&broker, pool.clone(), LONG).await;
-    successor.registered().await;
+    successor.registered().await.unwrap();
     assert_eq!(broker.settle(0).await, Verdict::Commit);
     assert_eq!((broker.half_messages().len(), file.orders().await), (1, 1));
 }

@@ -184,7 +184,7 @@ async fn producer_of_the_group_decides_half_messages_of_the_contract() {
     let service = Service::start(ClusterOptions::fast()).await;
     let names = service.cluster.name_servers();
     let txn = Box::pin(TxnProducer::connect(&names, &service.pool, GROUP, [TOPIC])).await.unwrap();
-    txn.registered().await;
+    txn.registered().await.unwrap();
     service.roll_back(TransactionId::generate()).await;
     eventually("the tombstone", async || service.tombstones().await == 1).await;
     service.expect_published(service.commit_one().await).await;

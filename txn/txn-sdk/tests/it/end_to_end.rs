@@ -149,7 +149,7 @@ pub(crate) async fn run_scenario<D: TestDatabase>(
             && let Some(midway) = midway.take()
         {
             midway().await;
-            txn.registered().await;
+            txn.registered().await.unwrap();
         }
     }
     txn.producer().send(Message::new(topic, r#"{"order":1000}"#).key("order-1000")).await.unwrap();

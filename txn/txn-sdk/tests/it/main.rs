@@ -42,6 +42,7 @@ mod migrations;
 mod network_cuts;
 mod ordered_consumer;
 mod outbox;
+mod panics;
 #[cfg(feature = "server-tests")]
 mod poolers;
 mod producer;

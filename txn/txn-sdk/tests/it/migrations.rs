@@ -72,7 +72,7 @@ pub(crate) async fn use_every_table<D: TestDatabase>(shop: &ScratchDatabase) {
     let broker = FakeBroker::start().await;
     broker.offer("predecessors");
     let txn = with_outbox::<D>(&broker.address(), shop, 10).await;
-    txn.registered().await;
+    txn.registered().await.unwrap();
     pay(&txn, message().in_commit_order("order-1")).await.unwrap();
     broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
     pay(&txn, message()).await.unwrap();

@@ -398,7 +398,7 @@ async fn broker_restart_neither_loses_nor_duplicates_messages<D: TestDatabase>(e
         .build()
         .await
         .unwrap();
-    txn.registered().await;
+    txn.registered().await.unwrap();
     for order in 0..ORDERS {
         match order {
             8 => cluster.stop_broker().await.unwrap(),

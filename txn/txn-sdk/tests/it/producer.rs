@@ -173,7 +173,7 @@ async fn nothing_commits_when_the_half_message_is_not_acknowledged<D: TestDataba
         // Only the send that must time out has a short timeout.
         let send_timeout = if on_send == SendBehavior::StoreSilently { Duration::from_secs(1) } else { LONG };
         let txn = producer_within(send_timeout, &broker, file.open::<D>().await, Duration::ZERO).await;
-        txn.registered().await;
+        txn.registered().await.unwrap();
         match pay(&txn, message()).await {
             Err(CommitError::RolledBack(TxnError::HalfUnknown(_))) if stored => {}
             Err(CommitError::RolledBack(TxnError::HalfTimeout(_))) if on_send == SendBehavior::StoreSilently => {}

@@ -59,7 +59,7 @@ async fn a_reservation_and_its_checkback_never_both_win() {
     let () = redis::cmd("SET").arg(KEYS[1]).arg(60).query_async(&mut redis.clone()).await.unwrap();
     let broker = FakeBroker::start().await;
     let txn = seller(&broker, &redis).await;
-    txn.registered().await;
+    txn.registered().await.unwrap();
 
     let (mut reserved, mut fenced) = (0, 0);
     for index in 0..80 {

@@ -22,7 +22,7 @@ async fn database() -> (ScratchDatabase, SqlitePool) {
 async fn build(broker: &FakeBroker, pools: &[&SqlitePool]) -> Result<TxnProducer<SqlitePool>, BuildError> {
     let builder = TxnProducer::builder(broker.address()).group("orders").topics(["ORDER_PAID"]).send_timeout(LONG);
     let txn = Box::pin(builder.shards(pools.iter().copied().cloned()).deadline(Duration::ZERO).build()).await?;
-    txn.registered().await;
+    txn.registered().await.unwrap();
     Ok(txn)
 }
 

@@ -113,7 +113,7 @@ async fn a_commit_that_the_promoted_standby_lacks_is_not_published<D: TestDataba
     let promoted = ScratchDatabase::at(engine, pair.standby.url(None)).await;
     promoted.run("SELECT pg_promote(true, 120)").await;
     let txn = producer(&broker, promoted.open::<D>().await, Duration::ZERO).await;
-    txn.registered().await;
+    txn.registered().await.unwrap();
     assert_eq!(broker.settle(0).await, Verdict::Rollback);
     assert_eq!((promoted.orders().await, broker.published().len()), (0, 0));
 }

@@ -150,7 +150,7 @@ async fn a_silent_broker_holds_locks_only_until_the_send_timeout<D: TestDatabase
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
     file.run(INSERT_ORDER).await;
     let txn = producer_within(Duration::from_secs(1), &broker, file.open::<D>().await, LONG).await;
-    txn.registered().await;
+    txn.registered().await.unwrap();
     broker.on_send(SendBehavior::StoreSilently);
     let mut tx = txn.begin().await.unwrap();
     D::run(&mut tx, "UPDATE orders SET note = 'refunded'").await.unwrap();

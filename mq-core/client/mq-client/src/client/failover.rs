@@ -216,7 +216,7 @@ impl ClientInner {
         let address = leader.address.clone();
         let former =
             former.filter(|former| former.address != address).and_then(|former| self.pool.existing(&former.address));
-        mq_process::spawn(async move {
+        self.supervisor.spawn("the move to a new master", async move {
             tokio::join!(client.register_at(address), client.close_when_drained(former));
         });
     }
@@ -322,7 +322,8 @@ impl MasterWatcher {
         self.queried_at = Instant::now();
         for index in 0..client.routes.names().addresses().len() {
             if self.queries.get(&index).is_none_or(JoinHandle::is_finished) {
-                self.queries.insert(index, mq_process::spawn(client.clone().query_name_server(index)));
+                let query = client.clone().query_name_server(index);
+                self.queries.insert(index, client.supervisor.spawn("a query for masters", query));
             }
         }
     }

@@ -137,7 +137,7 @@ impl InboundHandler for ClientInner {
         self.request_master_refresh();
         if let Some(me) = self.me.upgrade() {
             let address = address.clone();
-            tokio::spawn(mq_process::essential("the reconnect task", async move { me.reconnect(address).await }));
+            self.supervisor.spawn("the reconnect task", async move { me.reconnect(address).await });
         }
     }
 }

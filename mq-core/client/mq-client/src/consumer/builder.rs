@@ -318,14 +318,19 @@ impl PushConsumerBuilder {
     ///
     /// # Errors
     ///
-    /// Fails only if [`start`](Self::start) fails. A running consumer retries after every error.
+    /// Fails if [`start`](Self::start) fails, or if a [background task panics](Client::supervisor). A running consumer retries
+    /// after every other error.
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ClientError> {
         let mut shutdown = pin!(shutdown);
         let consumer = tokio::select! {
             joined = self.join() => joined?,
             () = &mut shutdown => return Ok(()),
         };
-        shutdown.await;
+        tokio::select! {
+            biased;
+            error = consumer.client().supervisor().failed() => return Err(error.into()),
+            () = shutdown => {}
+        }
         consumer.shut_down().await;
         Ok(())
     }
@@ -367,6 +372,9 @@ impl PushConsumer {
     /// Returns the queues that this member reads now.
     #[must_use]
     pub fn queues(&self) -> Vec<MessageQueue> {
+        if self.client().supervisor().check().is_err() {
+            return Vec::new();
+        }
         self.0.assigned.lock().keys().map(|queue| (**queue).clone()).collect()
     }
 

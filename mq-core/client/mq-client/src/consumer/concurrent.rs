@@ -31,7 +31,7 @@ impl PushConsumerInner {
                     permit = self.permits.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
                 };
                 let delivery = self.clone().consume(assigned.clone(), batch, permit);
-                self.tasks.spawn(mq_process::essential("a delivery task", delivery));
+                self.spawn("a delivery task", delivery);
             }
         }
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, UNIX_EPOCH};
 
-use futures_util::FutureExt;
 use mq_protocol::body::{
     self, ConsumeDirectlyResult, ConsumeType, ConsumerData, ConsumerOffsetsByClient, DirectResult, INBOX_PROPERTY,
     InboxStatus, JsonObjectKey, MAX_STUCK_KEYS, MessageModel, QueueKey, ResetOffsetBody,
@@ -44,13 +43,10 @@ impl RegisteredConsumer for PushConsumerInner {
     fn master_changed(self: Arc<Self>) {
         self.delay_rebalance();
         let group = self.clone();
-        self.tasks.spawn(
-            async move {
-                let synced = async { tokio::join!(group.renew_locks(), group.commit_all(false)) };
-                group.stop.run_until_cancelled(synced).await;
-            }
-            .boxed(),
-        );
+        self.spawn("the update of a new master", async move {
+            let synced = async { tokio::join!(group.renew_locks(), group.commit_all(false)) };
+            group.stop.run_until_cancelled(synced).await;
+        });
     }
 
     fn reset(self: Arc<Self>, offsets: ResetOffsetBody) {
@@ -59,7 +55,7 @@ impl RegisteredConsumer for PushConsumerInner {
             let (Some(assigned), Ok(offset)) = (assigned.get(&queue).cloned(), u64::try_from(offset)) else { continue };
             tracing::info!(group = %self.name, %queue, offset, "an operator reset the offset");
             let group = self.clone();
-            self.tasks.spawn(async move { group.seek(&assigned, QueueOffset(offset)).await }.boxed());
+            self.spawn("an offset reset", async move { group.seek(&assigned, QueueOffset(offset)).await });
         }
     }
 

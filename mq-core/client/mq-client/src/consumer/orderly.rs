@@ -188,7 +188,7 @@ impl PushConsumerInner {
                         key,
                         interrupted: interrupted.clone(),
                     };
-                    workers.spawn(mq_process::essential("a key's delivery task", worker.run()));
+                    workers.spawn(self.client.supervisor().supervise("a key's delivery task", worker.run()));
                 }
             }
         }

@@ -226,13 +226,18 @@ impl PullConsumer {
     /// # Errors
     ///
     /// Fails if the pull of one queue fails, as [`PullConsumer::pull`] does. That queue keeps its position, and the
-    /// next call pulls it again.
+    /// next call pulls it again. All calls fail once the client has [failed](Client::supervisor).
     pub async fn poll(&self, timeout: Duration) -> Result<Vec<ReceivedMessage>, ClientError> {
         let deadline = Instant::now() + timeout;
         let mut completed_pulls = self.completed_pulls.receiver.lock().await;
         loop {
             self.start_pulls();
-            let Ok(completed) = timeout_at(deadline, completed_pulls.recv()).await else { return Ok(Vec::new()) };
+            let received = tokio::select! {
+                biased;
+                error = self.inner.client.supervisor().failed() => return Err(error.into()),
+                received = timeout_at(deadline, completed_pulls.recv()) => received,
+            };
+            let Ok(completed) = received else { return Ok(Vec::new()) };
             let (queue, from, pulled) = completed.expect("the consumer itself holds a sender");
             let messages = self.on_pull_completed(&queue, from, pulled)?;
             if !messages.is_empty() {
@@ -249,7 +254,7 @@ impl PullConsumer {
                 let queue = queue.clone();
                 let from = position.next;
                 let broker_id = position.broker_id;
-                position.pull_task = Some(mq_process::spawn(async move {
+                position.pull_task = Some(self.inner.client.supervisor().spawn("a queue's pull task", async move {
                     let pulled = inner.pull(&queue, from, inner.batch, HOLD, broker_id).await;
                     let _ = sender.send((queue, from, pulled));
                 }));

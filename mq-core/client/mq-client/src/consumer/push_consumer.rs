@@ -95,28 +95,31 @@ impl PushConsumerInner {
         &self.client.0
     }
 
+    /// Spawns a supervised task for which a shutdown waits.
+    pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.client.supervisor().supervise(name, task));
+    }
+
     pub(super) fn start_tasks(self: &Arc<Self>) {
         let rebalancing = self.clone();
         let committing = self.clone();
-        self.tasks
-            .spawn(mq_process::essential("the rebalance task", async move { rebalancing.rebalance_loop().await }));
-        self.tasks
-            .spawn(mq_process::essential("the offset commit task", async move { committing.commit_loop().await }));
+        self.spawn("the rebalance task", async move { rebalancing.rebalance_loop().await });
+        self.spawn("the offset commit task", async move { committing.commit_loop().await });
         if self.mode == ConsumeMode::Orderly && self.broadcast.is_none() {
             let locking = self.clone();
-            self.tasks.spawn(mq_process::essential("the queue lock task", async move { locking.lock_loop().await }));
+            self.spawn("the queue lock task", async move { locking.lock_loop().await });
         }
     }
 
     /// Reads a queue until it is dropped or the consumer stops.
     pub(super) fn start_queue(self: &Arc<Self>, assigned: Arc<AssignedQueue>) {
         let group = self.clone();
-        self.tasks.spawn(mq_process::essential("a queue's pull task", async move {
+        self.spawn("a queue's pull task", async move {
             match group.mode {
                 ConsumeMode::Concurrent => group.run_concurrent(assigned).await,
                 ConsumeMode::Orderly => group.run_orderly(assigned).await,
             }
-        }));
+        });
     }
 
     /// Waits until the consumer stops or the queue is dropped.

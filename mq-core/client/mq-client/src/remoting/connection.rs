@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use mq_auth::Credentials;
 use mq_net::{FrameReader, FrameWriter, ReadError, TLS_REQUIRED};
+use mq_process::Supervisor;
 use mq_protocol::ByteString;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -117,6 +118,7 @@ impl Connection {
         address: ByteString,
         timeout: Duration,
         security: &SecurityOptions,
+        supervisor: &Supervisor,
         inbound: Weak<dyn InboundHandler>,
     ) -> Result<Self, RequestError> {
         let insecure = |reason: String| RequestError::Security { address: address.clone(), reason };
@@ -139,11 +141,14 @@ impl Connection {
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             closed: CancellationToken::new(),
         }));
-        tokio::spawn(mq_process::essential("a connection's writer", write_loop(connection.clone(), stream.writer)));
-        tokio::spawn(mq_process::essential(
-            "a connection's reader",
-            read_loop(connection.clone(), stream.reader, inbound),
-        ));
+        supervisor.spawn("a connection's writer", write_loop(connection.clone(), stream.writer));
+        let reading = read_loop(connection.clone(), stream.reader, inbound);
+        // Pending requests must also fail if the supervisor cancels the reader.
+        let close_guard = connection.clone().close_on_drop();
+        supervisor.spawn("a connection's reader", async move {
+            reading.await;
+            drop(close_guard);
+        });
         Ok(connection)
     }
 
@@ -301,7 +306,7 @@ impl Connection {
     }
 }
 
-/// Closes a connection if the task that opens it is dropped half-way.
+/// Closes a connection if the task that opens or reads it is dropped half-way.
 pub(crate) struct ConnectionCloseGuard(Option<Connection>);
 
 impl ConnectionCloseGuard {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use mq_process::Supervisor;
 use mq_protocol::ByteString;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::{Instant, sleep_until};
@@ -33,6 +34,7 @@ pub(crate) struct ConnectionPool {
     inbound: Weak<dyn InboundHandler>,
     connect_timeout: Duration,
     security: SecurityOptions,
+    supervisor: Supervisor,
 }
 
 struct ConnectionSlot {
@@ -50,8 +52,13 @@ struct ReconnectBackoff {
 }
 
 impl ConnectionPool {
-    pub(crate) fn new(inbound: Weak<dyn InboundHandler>, connect_timeout: Duration, security: SecurityOptions) -> Self {
-        Self { slots: RwLock::default(), inbound, connect_timeout, security }
+    pub(crate) fn new(
+        inbound: Weak<dyn InboundHandler>,
+        connect_timeout: Duration,
+        security: SecurityOptions,
+        supervisor: Supervisor,
+    ) -> Self {
+        Self { slots: RwLock::default(), inbound, connect_timeout, security, supervisor }
     }
 
     pub(crate) async fn get(
@@ -59,6 +66,7 @@ impl ConnectionPool {
         address: &ByteString,
         on_backoff: BackoffWaitPolicy,
     ) -> Result<Arc<Connection>, RequestError> {
+        self.supervisor.check()?;
         let slot = self.slot(address);
         if let Some(live) = slot.live() {
             return Ok(live);
@@ -68,6 +76,7 @@ impl ConnectionPool {
 
     /// Returns the open connection, if there is one.
     pub(crate) fn existing(&self, address: &ByteString) -> Option<Arc<Connection>> {
+        self.supervisor.check().ok()?;
         self.slots.read().get(address).and_then(|slot| slot.live())
     }
 
@@ -167,8 +176,14 @@ impl ConnectionSlot {
     async fn open(&self, pool: &ConnectionPool) -> Result<Arc<Connection>, RequestError> {
         let closed = || RequestError::Connect { address: self.address.clone(), reason: "the client is closed".into() };
         let inbound = pool.inbound.upgrade().ok_or_else(closed)?;
-        let connection =
-            Connection::open(self.address.clone(), pool.connect_timeout, &pool.security, pool.inbound.clone()).await?;
+        let connection = Connection::open(
+            self.address.clone(),
+            pool.connect_timeout,
+            &pool.security,
+            &pool.supervisor,
+            pool.inbound.clone(),
+        )
+        .await?;
         let unfinished = connection.clone().close_on_drop();
         inbound.on_connect(connection.clone()).await;
         if let Some(error) = connection.security_error() {

@@ -51,9 +51,9 @@ enum TraceCommand {
 
 impl Tracer {
     pub(crate) fn start(client: Client, topic: ByteString, group: &str) -> Self {
-        let producer = Producer::unregistered(client, format!("_INNER_TRACE_PRODUCER-{group}").into());
+        let producer = Producer::unregistered(client.clone(), format!("_INNER_TRACE_PRODUCER-{group}").into());
         let (sender, items) = mpsc::channel(MAX_QUEUED_RECORDS);
-        tokio::spawn(mq_process::essential("the trace task", run(producer, topic, items)));
+        client.supervisor().spawn("the trace task", run(producer, topic, items));
         Self(sender)
     }
 

@@ -79,6 +79,7 @@ pub(super) fn own_program() -> std::io::Result<std::process::Command> {
 }
 
 /// Ends this process when its stdin closes. The system closes that pipe when the parent ends, also by `kill -9`.
+#[allow(clippy::disallowed_methods, reason = "this is the program `mq`")]
 pub(crate) fn end_with_parent() {
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());

@@ -151,7 +151,7 @@ async fn spring_shares_database_group_and_topic_with_a_rust_service() {
     let _checker = deployment.start_checker();
     let pool = PgPool::connect(&deployment.database.url).await.unwrap();
     let rust = TxnProducer::connect(&deployment.name_server, &pool, GROUP, [TOPIC]).await.unwrap();
-    rust.registered().await;
+    rust.registered().await.unwrap();
     let mut service = deployment.driver(SPRING_JDBC).await;
 
     let round = TableRound::begin("spring", SPRING_JDBC, &deployment, &mut service).await;

@@ -29,6 +29,7 @@ pub fn read_responses() {
         }
     }
     // The driver has gone.
+    #[allow(clippy::disallowed_methods, reason = "this is a program")]
     std::process::exit(1);
 }
 

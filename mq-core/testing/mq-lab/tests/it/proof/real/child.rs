@@ -23,6 +23,7 @@ pub(super) const INCARNATION: &str = "PROOF_INCARNATION";
 
 /// Runs a service or a consumer. Without its variables, as an ordinary test, it does nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+#[allow(clippy::disallowed_methods, reason = "this is a child process")]
 async fn child() {
     let Ok(role) = std::env::var(ROLE) else { return };
     failpoints::arm();
