@@ -154,10 +154,14 @@ func TestUntrustedServerGetsNoRequest(t *testing.T) {
 	}
 }
 
-func TestInboxRejectsKeyThatDoesNotFit(t *testing.T) {
-	for key, text := range map[string]string{"": "the key has 0 bytes", strings.Repeat("k", 1025): "the key has 1025 bytes"} {
-		config := checkback.InboxConfig{Group: "points", Key: func(checkback.Delivery) string { return key }}
-		delivery := checkback.Delivery{Message: checkback.Message{Topic: "PAID"}, ID: "01"}
+func TestInboxRejectsInvalidIDOrKey(t *testing.T) {
+	for text, row := range map[string]struct{ id, key string }{
+		"the key is empty":  {"01", ""},
+		"the id is empty":   {"", "k"},
+		"the limit is 1024": {strings.Repeat("0", 1016), "k"},
+	} {
+		config := checkback.InboxConfig{Group: "points", Key: func(checkback.Delivery) string { return row.key }}
+		delivery := checkback.Delivery{Message: checkback.Message{Topic: "PAID"}, ID: row.id}
 		_, err := checkback.NewInbox(nil, checkback.MySQL, config).Handle(t.Context(), delivery, nil)
 		wantError(t, err, text)
 	}

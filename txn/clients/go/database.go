@@ -29,7 +29,7 @@ var errStepTimeout = fmt.Errorf("no response within %s: %w", stepTimeout, contex
 // one transaction. On MySQL it is the connection's id.
 const (
 	postgresLabelFunction  = `pg_try_advisory_xact_lock`
-	postgresInsertLabelled = postgresInsertInbox + ` AND ` + postgresLabelFunction + `($9::bigint) IS NOT NULL` + postgresSkipDuplicate
+	postgresInsertLabelled = postgresInsertInbox + ` AND ` + postgresLabelFunction + `($6::bigint) IS NOT NULL` + postgresSkipDuplicate
 	postgresEndSession     = onPrimary + `SELECT pg_terminate_backend(pid) FROM pg_locks
 		WHERE locktype = 'advisory' AND ((classid::bigint << 32) | objid::bigint) = $1`
 	mysqlLabelSession = `SELECT CONNECTION_ID(), COALESCE(IS_USED_LOCK(CONCAT('%[1]s', CONNECTION_ID())),
@@ -170,9 +170,8 @@ func (d *database[T]) probe(ctx context.Context) error {
 	err := d.endFailedSessions(ctx)
 	if err == nil {
 		err = d.step(ctx, func(ctx context.Context, tx TxAdapter) error {
-			// This UPDATE matches no row, because no group is empty. It still fails on a read-only server.
-			empty := []byte{}
-			_, err := tx.Exec(ctx, dialects[d.dialect].raiseInboxBorn, 0, empty, empty, empty, empty)
+			// This UPDATE matches no row, because no key is empty. It still fails on a read-only server.
+			_, err := tx.Exec(ctx, dialects[d.dialect].raiseInboxBorn, 0, []byte{})
 			return err
 		})
 	}

@@ -47,24 +47,22 @@ const (
 	selectRegisteredID = onPrimary + `SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = `
 	intoMarker         = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) `
 	intoOrder          = `INTO checkback_order (producer_group, topic, order_key, updated_hour) `
-	intoInbox          = `INTO checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) `
-	selectInbox        = onPrimary + `SELECT born_ms, fingerprint FROM checkback_inbox WHERE `
+	intoInbox          = `INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id) `
+	selectInbox        = onPrimary + `SELECT born_ms, COALESCE(LENGTH(message_id) = 0, FALSE) FROM checkback_inbox WHERE `
 	selectHorizon      = onPrimary + `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
 )
 
 const (
-	postgresInsertInbox = `INSERT ` + intoInbox + `SELECT $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea, $6::bigint, $7::bigint, $8::bigint
+	postgresInsertInbox = `INSERT ` + intoInbox + `SELECT $1::bigint, $2::bigint, $3::bigint, $4::bytea, $5::bytea
 		WHERE ` + postgresDurable
-	postgresSkipDuplicate = ` ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING`
+	postgresSkipDuplicate = ` ON CONFLICT (row_key) DO NOTHING`
 	// A commit runs the query of each open cursor WITH HOLD. This query fails, so the commit rolls back.
 	postgresForbidCommit = `DECLARE checkback_handler CURSOR WITH HOLD FOR
 		SELECT concat('checkback: a handler must not end its transaction: return nil instead')::integer`
 	// This fails in any other transaction. Unlike a query for the inbox row, it takes no predicate lock.
 	postgresAllowCommit = `CLOSE checkback_handler`
-	// MySQL cannot forbid a commit. So a row has unfinishedFingerprint until its handler has returned.
-	mysqlFinishInbox = `UPDATE checkback_inbox SET fingerprint = ?
-		WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ? AND fingerprint < 0`
-	unfinishedFingerprint int64 = -1
+	// MySQL cannot forbid a commit. So a row has an empty message_id until its handler has returned.
+	mysqlFinishInbox = `UPDATE checkback_inbox SET message_id = ? WHERE row_key = ? AND LENGTH(message_id) = 0`
 )
 
 var dialects = map[Dialect]*statements{
@@ -72,11 +70,10 @@ var dialects = map[Dialect]*statements{
 		selectRegisteredID: selectRegisteredID + `$1`,
 		insertMarker: `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint, $5::bytea
 			FROM checkback_database WHERE id = $6 AND ` + postgresDurable,
-		insertInbox: postgresInsertInbox + postgresSkipDuplicate,
-		selectInbox: selectInbox + `consumer_group = $1 AND topic = $2 AND tag = $3 AND message_key = $4`,
-		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, $1)
-			WHERE consumer_group = $2 AND topic = $3 AND tag = $4 AND message_key = $5`,
-		selectHorizon: selectHorizon + `consumer_group = $1 AND topic = $2 AND horizon_ms > $3 AND allow_until_ms <= $4`,
+		insertInbox:    postgresInsertInbox + postgresSkipDuplicate,
+		selectInbox:    selectInbox + `row_key = $1`,
+		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, $1) WHERE row_key = $2`,
+		selectHorizon:  selectHorizon + `subscription_id = $1 AND horizon_ms > $2 AND allow_until_ms <= $3`,
 		lockOrder: `INSERT ` + intoOrder + `VALUES ($1, $2, $3, $4)
 			ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home RETURNING last_tx_id, home`,
 		updateOrder: `UPDATE checkback_order SET last_tx_id = $1, home = $2, updated_hour = $3
@@ -86,12 +83,11 @@ var dialects = map[Dialect]*statements{
 		selectRegisteredID: selectRegisteredID + `?`,
 		insertMarker:       `INSERT ` + intoMarker + `SELECT ?, ?, ?, 1, 0, ?, ? FROM checkback_database WHERE id = ?`,
 		// IGNORE would also cut a long value, so the inbox checks lengths first.
-		insertInbox: `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
-		selectInbox: selectInbox + `consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
-		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)
-			WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?`,
-		selectHorizon: selectHorizon + `consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?`,
-		lockOrder:     withoutSnapshotCheck + `INSERT ` + intoOrder + `VALUES (?, ?, ?, ?) ON DUPLICATE KEY UPDATE home = home`,
+		insertInbox:    `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?)`,
+		selectInbox:    selectInbox + `row_key = ?`,
+		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?) WHERE row_key = ?`,
+		selectHorizon:  selectHorizon + `subscription_id = ? AND horizon_ms > ? AND allow_until_ms <= ?`,
+		lockOrder:      withoutSnapshotCheck + `INSERT ` + intoOrder + `VALUES (?, ?, ?, ?) ON DUPLICATE KEY UPDATE home = home`,
 		updateOrder: withoutSnapshotCheck + `UPDATE checkback_order SET last_tx_id = ?, home = ?, updated_hour = ?
 			WHERE producer_group = ? AND topic = ? AND order_key = ?`,
 		selectOrder: withoutSnapshotCheck + `SELECT last_tx_id, home FROM checkback_order

@@ -17,12 +17,6 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 )
 
-// The widths of the inbox's columns. A longer value is rejected, because cutting could make two values equal.
-const (
-	maxNameBytes = 255
-	maxKeyBytes  = 1024
-)
-
 // notReadyAfter keeps one lost connection from failing a readiness probe.
 const notReadyAfter = 3 * time.Second
 
@@ -171,27 +165,4 @@ func (c InboxConfig) validate(dialect Dialect) error {
 	}
 	_, err := dialect.statements()
 	return err
-}
-
-// primaryKey returns the group, topic, tag and key of the delivery's row.
-func (c InboxConfig) primaryKey(delivery Delivery, fingerprint uint32) ([4]any, error) {
-	key := fmt.Sprintf("%s#%08x", delivery.ID, fingerprint)
-	if c.Key != nil {
-		key = c.Key(delivery)
-	}
-	for _, part := range []struct {
-		name, value string
-		min, max    int
-	}{
-		{"group", c.Group, 1, maxNameBytes},
-		{"topic", delivery.Topic, 1, maxNameBytes},
-		{"tag", delivery.Tag, 0, maxKeyBytes},
-		{"id", delivery.ID, 1, maxKeyBytes},
-		{"key", key, 1, maxKeyBytes},
-	} {
-		if size := len(part.value); size < part.min || size > part.max {
-			return [4]any{}, fmt.Errorf("the %s has %d bytes, but the inbox needs %d to %d", part.name, size, part.min, part.max)
-		}
-	}
-	return [4]any{[]byte(c.Group), []byte(delivery.Topic), []byte(delivery.Tag), []byte(key)}, nil
 }

@@ -22,23 +22,12 @@ const (
 	maxConflictPause   = 500 * time.Millisecond
 )
 
-var errUnfinished = errors.New("a handler must not commit, but one has, so this message may have a part of its effect: " +
-	"fix the handler, undo that part, and delete the message's row in checkback_inbox, whose fingerprint is -1")
-
-type inboxRow struct {
-	primaryKey  [4]any
-	messageID   string
-	fingerprint int64
-	born        time.Time
-}
-
 func (d *database[T]) handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
 	if err := d.config.validate(d.dialect); err != nil {
 		return false, err
 	}
-	fingerprint := delivery.Fingerprint()
-	row := inboxRow{messageID: delivery.ID, fingerprint: int64(fingerprint), born: delivery.Born}
-	if row.primaryKey, err = d.config.primaryKey(delivery, fingerprint); err != nil {
+	row, err := newInboxRow(d.config, delivery)
+	if err != nil {
 		return false, err
 	}
 	if err := d.endFailedSessions(ctx); err != nil {
@@ -65,6 +54,9 @@ func (d *database[T]) run(ctx context.Context, tx T, delivery Delivery, handler 
 	}
 	// The handler may change its copy, and may have to run again.
 	delivery.Message = delivery.Message.clone()
+	// The handler may publish these properties again, and Publish rejects a reserved one.
+	delete(delivery.Properties, delayProperty)
+	delete(delivery.Properties, "CHECKBACK_WAITED_MS")
 	return cmp.Or(handler(ctx, tx, delivery), ctx.Err())
 }
 
@@ -106,19 +98,6 @@ func (d *database[T]) commit(ctx context.Context, row inboxRow, effect func(cont
 	return false, err
 }
 
-func (r inboxRow) values(dialect Dialect) []any {
-	nowMs := time.Now().UnixMilli()
-	bornMs := r.born.UnixMilli()
-	if bornMs <= 0 {
-		bornMs = nowMs
-	}
-	fingerprint := r.fingerprint
-	if dialect == MySQL {
-		fingerprint = unfinishedFingerprint
-	}
-	return append(r.primaryKey[:], []byte(r.messageID), fingerprint, bornMs, nowMs)
-}
-
 // guard runs effect, and fails if the transaction has ended meanwhile.
 func (d *database[T]) guard(ctx context.Context, tx TxAdapter, row inboxRow, effect func() error) (err error) {
 	if d.dialect == PostgreSQL {
@@ -134,7 +113,7 @@ func (d *database[T]) guard(ctx context.Context, tx TxAdapter, row inboxRow, eff
 	} else {
 		// After a deadlock that the handler ignored, MySQL would commit the later statements without the row.
 		var finished int64
-		finished, err = tx.Exec(ctx, mysqlFinishInbox, append([]any{row.fingerprint}, row.primaryKey[:]...)...)
+		finished, err = tx.Exec(ctx, mysqlFinishInbox, row.messageID, row.key)
 		if err == nil && finished == 0 {
 			err = errors.New("the inbox row was rolled back")
 		}
@@ -146,12 +125,11 @@ func (d *database[T]) guard(ctx context.Context, tx TxAdapter, row inboxRow, eff
 }
 
 func (d *database[T]) requireNoHorizon(ctx context.Context, tx TxAdapter, row inboxRow) error {
-	bornMs := row.born.UnixMilli()
-	if bornMs <= 0 || time.Since(row.born).Abs() < recentAge {
+	if row.bornMs == 0 || time.Since(time.UnixMilli(row.bornMs)).Abs() < recentAge {
 		return nil
 	}
 	var horizonMs int64
-	horizon := tx.QueryRow(ctx, dialects[d.dialect].selectHorizon, row.primaryKey[0], row.primaryKey[1], bornMs, time.Now().UnixMilli())
+	horizon := tx.QueryRow(ctx, dialects[d.dialect].selectHorizon, row.subscriptionID, row.bornMs, time.Now().UnixMilli())
 	switch err := horizon.Scan(&horizonMs); {
 	case errors.Is(err, sql.ErrNoRows):
 		return nil
@@ -159,7 +137,8 @@ func (d *database[T]) requireNoHorizon(ctx context.Context, tx TxAdapter, row in
 		return fmt.Errorf("read the inbox's horizon: %w", err)
 	}
 	return fmt.Errorf("%w (born_ms %d, horizon_ms %d), so it may have had its effect: "+
-		"to handle it anyway, set allow_until_ms in checkback_inbox_horizon", ErrTooOld, bornMs, horizonMs)
+		"to handle it anyway, set allow_until_ms in checkback_inbox_horizon for subscription_id %d",
+		ErrTooOld, row.bornMs, horizonMs, row.subscriptionID)
 }
 
 // readBack checks that the inbox row exists, because a commit can report success although the database rolled back.
@@ -167,21 +146,23 @@ func (d *database[T]) readBack(ctx context.Context, row inboxRow, duplicate bool
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	statements := dialects[d.dialect]
-	var bornMs, fingerprint int64
-	err := d.pool.QueryRow(ctx, statements.selectInbox, row.primaryKey[:]...).Scan(&bornMs, &fingerprint)
+	var bornMs int64
+	var isUnfinished bool
+	err := d.pool.QueryRow(ctx, statements.selectInbox, row.key).Scan(&bornMs, &isUnfinished)
 	// A proxy may have sent that query to a replica that lags. It sends a transaction that writes to the primary.
-	if errors.Is(err, sql.ErrNoRows) || (err == nil && bornMs < row.born.UnixMilli()) {
+	if errors.Is(err, sql.ErrNoRows) || (err == nil && bornMs < row.bornMs) {
 		err = d.step(ctx, func(ctx context.Context, tx TxAdapter) error {
 			// A resent message has a later born time. Raising born_ms keeps the row until that duplicate has expired, too.
-			if _, err := tx.Exec(ctx, statements.raiseInboxBorn, append([]any{row.born.UnixMilli()}, row.primaryKey[:]...)...); err != nil {
+			if _, err := tx.Exec(ctx, statements.raiseInboxBorn, row.bornMs, row.key); err != nil {
 				return err
 			}
-			return tx.QueryRow(ctx, statements.selectInbox, row.primaryKey[:]...).Scan(&bornMs, &fingerprint)
+			return tx.QueryRow(ctx, statements.selectInbox, row.key).Scan(&bornMs, &isUnfinished)
 		})
 	}
 	switch {
-	case err == nil && fingerprint == unfinishedFingerprint:
-		return errUnfinished
+	case err == nil && isUnfinished:
+		return fmt.Errorf("a handler must not commit, but one has, so this message may have a part of its effect: "+
+			"fix the handler, undo that part, and delete the row in checkback_inbox whose row_key is x'%x'", row.key)
 	case err == nil:
 		return nil
 	case !errors.Is(err, sql.ErrNoRows):

@@ -21,6 +21,8 @@ import (
 // maxOrderKeyBytes is the limit of the SQL contract.
 const maxOrderKeyBytes = 128
 
+const delayProperty = "CHECKBACK_DELAY_MS"
+
 // Message is what a service publishes. Topic and Body must not be empty.
 type Message struct {
 	Topic string
@@ -74,7 +76,7 @@ func (m Message) toHalfMessage(ctx context.Context, id uuid.UUID) *wire.Message 
 		propagation.TraceContext{}.Inject(ctx, propagation.MapCarrier(properties))
 	}
 	if m.Delay > 0 {
-		properties["CHECKBACK_DELAY_MS"] = strconv.FormatInt((m.Delay-1).Milliseconds()+1, 10)
+		properties[delayProperty] = strconv.FormatInt((m.Delay-1).Milliseconds()+1, 10)
 	}
 	system := &wire.SystemProperties{
 		MessageId:     fmt.Sprintf("%X", id[:]),

@@ -57,10 +57,14 @@ async fn metrics(State((checker, registry)): State<(Arc<TxnChecker>, Registry)>)
 
 fn encode_metrics(checker: &TxnChecker, registry: &Registry) -> prometheus::Result<String> {
     let up = IntGaugeVec::new(Opts::new("txn_checker_database_up", "1 if the database is usable."), &["database"])?;
+    let help = "For how long the oldest expired row has been due for deletion.";
+    let due = IntGaugeVec::new(Opts::new("inbox_oldest_due_row_seconds", help), &["database"])?;
     for database in checker.databases() {
+        due.with_label_values(&[database.name.as_str()]).set(database.oldest_due_row_seconds.cast_signed());
         up.with_label_values(&[database.name.as_str()]).set(i64::from(database.error.is_none()));
     }
     let mut families = registry.gather();
     families.extend(up.collect());
+    families.extend(due.collect());
     TextEncoder::new().encode_to_string(&families)
 }

@@ -37,19 +37,19 @@ use mq_protocol::ids::UnixMillis;
 
 /// A row of the marker table, as its numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MarkerRow {
-    pub state: i64,
-    pub mode: i64,
+pub(crate) struct MarkerRow {
+    pub(crate) state: i64,
+    pub(crate) mode: i64,
 }
 
 impl MarkerRow {
     /// The transaction's own row: it exists if and only if the transaction committed.
-    pub const COMMITTED: Self = Self { state: 1, mode: MODE_HALF };
+    pub(crate) const COMMITTED: Self = Self { state: 1, mode: MODE_HALF };
     /// The row of a committed transaction whose message is in the outbox. If a half message did reach the broker, it must
     /// not be published, because the relay publishes a copy.
-    pub const OUTBOXED: Self = Self { state: 1, mode: MODE_OUTBOX };
+    pub(crate) const OUTBOXED: Self = Self { state: 1, mode: MODE_OUTBOX };
     /// Written by a checkback: the transaction can no longer commit.
-    pub const TOMBSTONE: Self = Self { state: 2, mode: MODE_HALF };
+    pub(crate) const TOMBSTONE: Self = Self { state: 2, mode: MODE_HALF };
 }
 
 const MODE_HALF: i64 = 0;
@@ -57,30 +57,30 @@ const MODE_OUTBOX: i64 = 1;
 
 /// What a checkback needs to decide: the transaction, what the database showed, and the time.
 #[derive(Clone, Copy, Debug)]
-pub struct CheckDecisionInput {
-    pub row: Option<MarkerRow>,
+pub(crate) struct CheckDecisionInput {
+    pub(crate) row: Option<MarkerRow>,
     /// The markers of transactions that began before this time may have been deleted.
-    pub horizon: UnixMillis,
-    pub born: UnixMillis,
-    pub now: UnixMillis,
+    pub(crate) horizon: UnixMillis,
+    pub(crate) born: UnixMillis,
+    pub(crate) now: UnixMillis,
     /// How long this process has known of the transaction, by a monotonic clock. It counts only if the id is from the
     /// future.
-    pub known_for: Duration,
+    pub(crate) known_for: Duration,
     /// The age from which a transaction without a row is fenced off.
-    pub deadline: Duration,
+    pub(crate) deadline: Duration,
     /// False if the transaction belongs to another database. Then a missing row proves nothing, and a tombstone here would
     /// not stop the transaction there. A row counts, because it may have been copied with the database.
-    pub is_local: bool,
+    pub(crate) is_local: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CheckDecision {
+pub(crate) enum CheckDecision {
     Respond(Verdict),
     /// Insert the tombstone. If another row was faster, look again.
     Fence,
 }
 
-pub fn decide_check(input: &CheckDecisionInput) -> CheckDecision {
+pub(crate) fn decide_check(input: &CheckDecisionInput) -> CheckDecision {
     match input.row {
         Some(row) if !input.is_local && row.state != MarkerRow::COMMITTED.state => {
             CheckDecision::Respond(Verdict::Unknown)
@@ -100,13 +100,13 @@ fn age(input: &CheckDecisionInput) -> Duration {
 }
 
 /// Decides after the tombstone's key was taken: the row that has the key decides.
-pub fn decide_after_conflict(row: Option<MarkerRow>) -> Verdict {
+pub(crate) fn decide_after_conflict(row: Option<MarkerRow>) -> Verdict {
     row.map_or(Verdict::Unknown, verdict_for)
 }
 
 /// How a transaction ended, as far as its own process can know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommitOutcome<E = ()> {
+pub(crate) enum CommitOutcome<E = ()> {
     Committed,
     /// No commit was requested, or the database rejected it: there are no rows.
     Rejected(E),
@@ -120,7 +120,7 @@ pub enum CommitOutcome<E = ()> {
 
 impl<E> CommitOutcome<E> {
     /// Returns the verdict for the broker. `None`: no verdict is sent, and a checkback follows.
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
         match self {
             Self::Committed => Some(Verdict::Commit),
             Self::Rejected(_) => Some(Verdict::Rollback),
@@ -131,7 +131,7 @@ impl<E> CommitOutcome<E> {
 
 /// Why a half message was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HalfSendFailureCause {
+pub(crate) enum HalfSendFailureCause {
     /// No broker would take this message.
     Message,
     /// The broker was not reached, was busy, or was not sure. The half message may be stored nevertheless.
@@ -139,13 +139,13 @@ pub enum HalfSendFailureCause {
 }
 
 /// Says whether a transaction without a half message may go on and leave its message in the outbox.
-pub fn goes_to_outbox(has_outbox: bool, fault: HalfSendFailureCause) -> bool {
+pub(crate) fn goes_to_outbox(has_outbox: bool, fault: HalfSendFailureCause) -> bool {
     has_outbox && fault == HalfSendFailureCause::Broker
 }
 
 /// What the relay does with a message after it has tried to send its half message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RelayAction {
+pub(crate) enum RelayAction {
     /// The half message is stored. Delete the row and insert the marker in one transaction, then tell the broker COMMIT.
     Publish,
     /// No broker takes this message. Try it later and go on with the next ones.
@@ -154,7 +154,9 @@ pub enum RelayAction {
     Wait,
 }
 
-pub fn relay_batch(half_messages: impl IntoIterator<Item = Result<(), HalfSendFailureCause>>) -> Vec<RelayAction> {
+pub(crate) fn relay_batch(
+    half_messages: impl IntoIterator<Item = Result<(), HalfSendFailureCause>>,
+) -> Vec<RelayAction> {
     let mut stopped = false;
     let decide = |half| match half {
         _ if stopped => RelayAction::Wait,
@@ -171,7 +173,11 @@ pub fn relay_batch(half_messages: impl IntoIterator<Item = Result<(), HalfSendFa
 /// Returns the time that a clean-up goes by. It is at most as much later than the last round as a monotonic clock has
 /// advanced. In the first round it is at most the time of the newest row. So a clock that leaps ahead deletes no row that
 /// is still needed, and raises no horizon into the future.
-pub fn trusted_time(now: UnixMillis, last_round: Option<(UnixMillis, Duration)>, newest_row: UnixMillis) -> UnixMillis {
+pub(crate) fn trusted_time(
+    now: UnixMillis,
+    last_round: Option<(UnixMillis, Duration)>,
+    newest_row: UnixMillis,
+) -> UnixMillis {
     match last_round {
         Some((time, ago)) => now.min(time.plus(ago)),
         None => now.min(newest_row),
@@ -180,7 +186,7 @@ pub fn trusted_time(now: UnixMillis, last_round: Option<(UnixMillis, Duration)>,
 
 /// Returns the pause before a message that no broker takes is tried again. It doubles each time, up to an hour. The
 /// relay never drops a message.
-pub fn retry_delay(attempts: u32) -> Duration {
+pub(crate) fn retry_delay(attempts: u32) -> Duration {
     const MAX_DELAY: Duration = Duration::from_secs(3600);
     Duration::from_secs(1).saturating_mul(2_u32.saturating_pow(attempts)).min(MAX_DELAY)
 }

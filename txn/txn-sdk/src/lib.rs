@@ -93,25 +93,23 @@
 //! # Databases
 //!
 //! SQLite in a file (the feature `sqlite`, which is on by default), MySQL or MariaDB with InnoDB (`mysql`), and
-//! PostgreSQL (`postgres`), through a pool of sqlx 0.9, or with the feature `sea-orm` through sea-orm 2. The SDK opens
-//! connections of its own with the options and the `after_connect` of your pool: as many as your pool for each producer and
-//! inbox, and a few for checkbacks and clean-ups. It replaces them when they fall silent or the server becomes read-only. It
+//! PostgreSQL (`postgres`), through a pool of sqlx 0.9, or with the feature `sea-orm` through sea-orm 2. Transactions
+//! and handlers take their connections from your pool. The SDK opens at most four more, for checkbacks and clean-ups. It
+//! replaces connections when they fall silent or the server becomes read-only. It
 //! rejects a database whose commits would not survive a power cut. `docs/how-to/rust/` has recipes, and
 //! `docs/reference/guarantees.md` has the limits.
 //!
-//! On SQLite a transaction holds the one write lock from its begin to its commit: keep it short. Other producers and
-//! inboxes on the file wait for your pool's `busy_timeout`. The SDK turns on WAL itself.
+//! On SQLite a transaction holds the one write lock from its begin to its commit: keep it short. Writers outside
+//! of the SDK wait for their `busy_timeout`. The SDK turns on WAL itself.
 
 #![deny(missing_docs, clippy::missing_errors_doc)]
 
 mod checker;
-#[doc(hidden)]
-pub mod cleanup;
+mod cleanup;
 mod clock;
 mod consumer;
 mod database;
-#[doc(hidden)]
-pub mod decision;
+mod decision;
 pub mod failpoints;
 mod id;
 mod marker;
@@ -122,6 +120,7 @@ mod producer;
 mod schema;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod tables;
 mod trace;
 
 pub use checker::{CheckedDatabase, CheckedDatabaseOptions, CheckedDatabaseStatus, TxnChecker};
@@ -131,11 +130,9 @@ pub use consumer::{
 };
 #[cfg(feature = "sea-orm")]
 pub use database::SeaOrmTransaction;
-pub use database::{Database, DatabaseError, IsolationLevel, MarkerGroupAndTopic};
-#[doc(hidden)]
-pub use database::{SdkPool, SqlCommitError};
+pub use database::{Database, DatabaseError, IsolationLevel};
 pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};
-pub use marker::{CommittedMarker, MarkerInsertError, MarkerList, MarkerOptions, MarkerStore, assign_new_identity};
+pub use marker::{MarkerList, MarkerOptions, MarkerStore, assign_new_identity};
 pub use metrics::MetricSample;
 pub use mq_client::{
     Credentials, InboxStatus, Message, ReceivedMessage, Secret, SecurityError, SecurityOptions, TaskPanicError, Verdict,
@@ -147,3 +144,4 @@ pub use producer::{
     BuildError, CheckRequest, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker, PendingTransaction,
     PublishReceipt, Transaction, TxnError, TxnProducer, TxnProducerBuilder, VerdictSource,
 };
+pub use tables::marker::{CommittedMarker, MarkerGroupAndTopic};

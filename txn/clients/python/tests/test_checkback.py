@@ -285,19 +285,46 @@ class FormatTest(unittest.TestCase):
         made = new_transaction_id(1_700_000_000_000)
         self.assertEqual((made.version, made.variant, made.int >> 80), (7, uuid.RFC_4122, 1_700_000_000_000))
 
-    def test_default_inbox_key_is_the_id_with_the_checksum(self):
-        row = inbox_row("points", Message("01AB", "ORDER_PAID", b"123456789"), None)
-        self.assertEqual((row["key"], row["fingerprint"], row["tag"]), (b"01AB#cbf43926", 0xCBF43926, b""))
+    def test_inbox_row_matches_the_vectors_of_the_contract(self):
+        for message_id, key, row_key in [
+            ("7F0000012706C6B8AE9305EE62E30001", "", "05ee62e300015bec1bc93775305642"),
+            ("010242ac1100021a2b0b4c5d6e00010203", "", "0b4c5d6e020312be846b66bb25cc94"),
+            ("FE80000000000000004200FFFE1100022706C6B8AE9305EE62E30002", "", "05ee62e30002214f31c27610d03018"),
+            (
+                "0191e0a4-7c3b-7def-8a12-3456789abcde",
+                "",
+                "ff30313931653061342d376333622d376465662d386131322d333435363738396139dea1b0c8c3cd0df6b21d952218a4f9",
+            ),
+            ("7F0000012706C6B8AE9305EE62E30001", "order-7", "ff6f726465722d378ee8b755765dbd368ba61e57a7e745dc"),
+            (
+                "7F0000012706C6B8AE9305EE62E30001",
+                "refund-of-order-1234567-for-René-Dupont",
+                "ff726566756e642d6f662d6f726465722d313233343536372d666f722d52656ec389ed8ec72c419cd0ceff4c6e49b4a9af",
+            ),
+        ]:
+            message = Message(message_id, "PAID", b"123456789", "card", ("b", "a"), {"x-acme-span": "1"})
+            row = inbox_row("points", message, (lambda _, key=key: key) if key else None)
+            self.assertEqual(row["subscription_id"], 4992809862300260070)
+            self.assertEqual(row["row_key"].hex(), row_key)
+            self.assertEqual(row["message_id"], f"{message_id}#83c9fa2a".encode() if key else None)
 
-    def test_fingerprint_matches_the_example_of_the_contract(self):
-        properties = {"x-acme-span": "1"}
-        message = Message("01AB", "ORDER_PAID", b"123456789", keys=("b", "a"), properties=properties)
-        self.assertEqual(inbox_row("points", message, None)["fingerprint"], 0x83C9FA2A)
+    def test_valid_delay_is_added_to_the_born_time(self):
+        for born_ms, delay, expected in [
+            (1000, "500", 1500),
+            (1000, "-5", 1000),
+            (1000, "soon", 1000),
+            (1000, "9223372036854775807", 9223372036854775807),
+            (1000, "9223372036854775808", 1000),
+            (0, "500", None),
+        ]:
+            message = Message("01AB", "PAID", b"{}", properties={"CHECKBACK_DELAY_MS": delay}, born_ms=born_ms)
+            row = inbox_row("points", message, None)
+            self.assertEqual(row["born_ms"], expected or row["created_ms"])
 
-    def test_business_key_is_never_cut(self):
-        message = Message("01AB", "ORDER_PAID", b"{}")
-        self.assertEqual(len(inbox_row("points", message, lambda _: "é" * 512)["key"]), 1024)
-        self.assertRaisesRegex(CheckbackError, "1026 bytes", inbox_row, "points", message, lambda _: "é" * 513)
+    def test_identity_over_1024_bytes_is_rejected(self):
+        inbox_row("points", Message("0" * 1015, "PAID", b"{}"), None)
+        with self.assertRaisesRegex(CheckbackError, "the limit is 1024"):
+            inbox_row("points", Message("0" * 1016, "PAID", b"{}"), None)
 
     def test_package_has_the_migration_of_each_database(self):
         for dialect in ("postgres", "mysql"):

@@ -30,28 +30,23 @@ CREATE TABLE IF NOT EXISTS checkback_order (
     INDEX checkback_order_age (updated_hour, producer_group)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC;
 
--- One row for each message whose effect is in this database.
+-- One row for each message whose effect is in this database. subscription_id is a hash of the consumer group and the topic.
+-- Only a row with a business key has a message_id.
 CREATE TABLE IF NOT EXISTS checkback_inbox (
-    consumer_group VARBINARY(255)  NOT NULL,
-    topic          VARBINARY(255)  NOT NULL,
-    tag            VARBINARY(1024) NOT NULL,
-    message_key    VARBINARY(1024) NOT NULL,
-    message_id     VARBINARY(1024) NOT NULL,
-    fingerprint    BIGINT          NOT NULL,
-    created_ms     BIGINT          NOT NULL,
-    born_ms        BIGINT          NOT NULL,
-    PRIMARY KEY (consumer_group, topic, tag, message_key),
-    INDEX checkback_inbox_age (consumer_group, created_ms)
-) ENGINE=InnoDB ROW_FORMAT=DYNAMIC;
+    subscription_id BIGINT        NOT NULL,
+    created_ms      BIGINT        NOT NULL,
+    born_ms         BIGINT        NOT NULL,
+    row_key         VARBINARY(64) NOT NULL PRIMARY KEY,
+    message_id      VARBINARY(1024),
+    INDEX checkback_inbox_age (subscription_id, created_ms)
+) ENGINE=InnoDB;
 
 -- One row for each consumer group and topic whose inbox was cleaned: messages born before the horizon may have lost their
 -- rows, and are rejected. An operator lets them pass until allow_until_ms.
 CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
-    consumer_group VARBINARY(255) NOT NULL,
-    topic          VARBINARY(255) NOT NULL,
-    horizon_ms     BIGINT         NOT NULL,
-    allow_until_ms BIGINT         NOT NULL DEFAULT 0,
-    PRIMARY KEY (consumer_group, topic)
+    subscription_id BIGINT NOT NULL PRIMARY KEY,
+    horizon_ms      BIGINT NOT NULL,
+    allow_until_ms  BIGINT NOT NULL DEFAULT 0
 ) ENGINE=InnoDB;
 
 -- How long the checker keeps the inbox rows of a consumer group. A group without a row has seven days.

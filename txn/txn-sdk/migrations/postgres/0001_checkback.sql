@@ -30,28 +30,23 @@ CREATE TABLE IF NOT EXISTS checkback_order (
 ) WITH (fillfactor = 80);
 CREATE INDEX IF NOT EXISTS checkback_order_age ON checkback_order (updated_hour, producer_group);
 
--- One row for each message whose effect is in this database.
+-- One row for each message whose effect is in this database. subscription_id is a hash of the consumer group and the topic.
+-- Only a row with a business key has a message_id.
 CREATE TABLE IF NOT EXISTS checkback_inbox (
-    consumer_group BYTEA  NOT NULL,
-    topic          BYTEA  NOT NULL,
-    tag            BYTEA  NOT NULL,
-    message_key    BYTEA  NOT NULL,
-    message_id     BYTEA  NOT NULL,
-    fingerprint    BIGINT NOT NULL,
-    created_ms     BIGINT NOT NULL,
-    born_ms        BIGINT NOT NULL,
-    PRIMARY KEY (consumer_group, topic, tag, message_key)
-);
-CREATE INDEX IF NOT EXISTS checkback_inbox_age ON checkback_inbox (consumer_group, created_ms);
+    subscription_id BIGINT NOT NULL,
+    created_ms      BIGINT NOT NULL,
+    born_ms         BIGINT NOT NULL,
+    row_key         BYTEA  NOT NULL PRIMARY KEY,
+    message_id      BYTEA
+) WITH (autovacuum_vacuum_scale_factor = 0.05);
+CREATE INDEX IF NOT EXISTS checkback_inbox_age ON checkback_inbox (subscription_id, created_ms);
 
 -- One row for each consumer group and topic whose inbox was cleaned: messages born before the horizon may have lost their
 -- rows, and are rejected. An operator lets them pass until allow_until_ms.
 CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
-    consumer_group BYTEA  NOT NULL,
-    topic          BYTEA  NOT NULL,
-    horizon_ms     BIGINT NOT NULL,
-    allow_until_ms BIGINT NOT NULL DEFAULT 0,
-    PRIMARY KEY (consumer_group, topic)
+    subscription_id BIGINT NOT NULL PRIMARY KEY,
+    horizon_ms      BIGINT NOT NULL,
+    allow_until_ms  BIGINT NOT NULL DEFAULT 0
 );
 
 -- How long the checker keeps the inbox rows of a consumer group. A group without a row has seven days.
@@ -87,6 +82,14 @@ CREATE TABLE IF NOT EXISTS checkback_database (
     one BIGINT NOT NULL PRIMARY KEY CHECK (one = 1),
     id  BYTEA  NOT NULL
 );
+
+-- Inserts a marker for the Rust SDK. It fails if the commit would not be durable, or if $8 is the id of another database.
+CREATE OR REPLACE PROCEDURE checkback_mark(BYTEA, TEXT, TEXT, BIGINT, BIGINT, BIGINT, BYTEA, BYTEA) LANGUAGE plpgsql AS 'BEGIN
+    INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) VALUES ($1, $2, $3,
+        CASE WHEN current_setting(''fsync'') = ''on'' AND set_config(''synchronous_commit'',
+            CASE current_setting(''synchronous_commit'') WHEN ''remote_apply'' THEN ''remote_apply'' ELSE ''on'' END, true) <> ''off''
+        THEN $4 END,
+        $5, (SELECT $6 FROM checkback_database WHERE id = $8), $7); END';
 
 -- One row: the number of the last of these files that has run.
 CREATE TABLE IF NOT EXISTS checkback_schema (

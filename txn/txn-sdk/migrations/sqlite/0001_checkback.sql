@@ -32,28 +32,23 @@ CREATE TABLE IF NOT EXISTS checkback_order (
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS checkback_order_age ON checkback_order (updated_hour, producer_group);
 
--- One row for each message whose effect is in this database.
+-- One row for each message whose effect is in this database. subscription_id is a hash of the consumer group and the topic.
+-- Only a row with a business key has a message_id.
 CREATE TABLE IF NOT EXISTS checkback_inbox (
-    consumer_group BLOB    NOT NULL,
-    topic          BLOB    NOT NULL,
-    tag            BLOB    NOT NULL,
-    message_key    BLOB    NOT NULL,
-    message_id     BLOB    NOT NULL,
-    fingerprint    INTEGER NOT NULL,
-    created_ms     INTEGER NOT NULL,
-    born_ms        INTEGER NOT NULL,
-    PRIMARY KEY (consumer_group, topic, tag, message_key)
-);
-CREATE INDEX IF NOT EXISTS checkback_inbox_age ON checkback_inbox (created_ms);
+    subscription_id INTEGER NOT NULL,
+    created_ms      INTEGER NOT NULL,
+    born_ms         INTEGER NOT NULL,
+    row_key         BLOB    NOT NULL PRIMARY KEY,
+    message_id      BLOB
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS checkback_inbox_age ON checkback_inbox (subscription_id, created_ms);
 
 -- One row for each consumer group and topic whose inbox was cleaned: messages born before the horizon may have lost their
 -- rows, and are rejected. An operator lets them pass until allow_until_ms.
 CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
-    consumer_group BLOB    NOT NULL,
-    topic          BLOB    NOT NULL,
-    horizon_ms     INTEGER NOT NULL,
-    allow_until_ms INTEGER NOT NULL DEFAULT 0,
-    PRIMARY KEY (consumer_group, topic)
+    subscription_id INTEGER NOT NULL PRIMARY KEY,
+    horizon_ms      INTEGER NOT NULL,
+    allow_until_ms  INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
 
 -- How long the checker keeps the inbox rows of a consumer group. A group without a row has seven days.

@@ -18,11 +18,13 @@ use tracing::Instrument;
 use super::CheckedDatabaseOptions;
 use super::group::GroupChecker;
 use super::table::{DatabaseTable, Health};
-use crate::consumer::{AllGroupsCleaner, Inbox};
-use crate::database::{Database, DatabaseError, Dialect, MaintenancePool, MarkerGroupAndTopic, SdkPool, with_timeout};
+use crate::consumer::InboxCleaner;
+use crate::database::{Database, DatabaseError, SdkPool, with_timeout};
 use crate::id::{TRANSACTION_ID_PROPERTY, TransactionId};
-use crate::marker::{self, MarkerOptions, MarkerStore, probe};
+use crate::marker::{MarkerOptions, MarkerStore, probe};
 use crate::producer::{self, MarkerWatcher, VerdictWaiter, WatchList, follows_contract};
+use crate::schema;
+use crate::tables::{identity, marker::MarkerGroupAndTopic};
 
 /// How long any check may wait for its marker before the response is "still open". Most transactions commit sooner.
 const SHORT_HOLD: Duration = Duration::from_millis(100);
@@ -61,16 +63,18 @@ impl DatabaseTask {
 
     /// Opens the database, and probes it until it gets a new identity.
     async fn serve<D: Database>(&self, database: &D) -> Result<(), DatabaseError> {
-        let stores = open_when_available(database, &self.options).await?;
-        let database = match stores.first() {
-            Some(markers) => markers.database().clone(),
-            None => SdkPool::new(database)?,
-        };
-        let pool = MaintenancePool::new(&database, 1, MarkerOptions::default().lock_timeout);
+        let pool = SdkPool::new(database)?;
+        let stores = open_when_available(&pool, &self.options).await?;
         let stopped = CancellationToken::new();
         let _stop_on_drop = stopped.clone().drop_guard();
-        let cleaner = AllGroupsCleaner::new(&database, self.options.consumer_groups.clone());
-        self.supervisor.spawn("the inbox cleanup task", cleaner.run_until(stopped.clone()));
+        let lag = self.table.read()[self.index].inbox_lag.clone();
+        let cleaner = InboxCleaner::for_checker(pool.clone(), &self.options.consumer_groups, lag);
+        let shutdown = stopped.clone();
+        let cleaning = async move {
+            shutdown.run_until_cancelled(cleaner.round()).await;
+            cleaner.run_until(shutdown).await;
+        };
+        self.supervisor.spawn("the inbox cleanup task", cleaning);
         if let Some(first) = stores.first() {
             let mut responders = BTreeMap::new();
             for (markers, group) in stores.iter().zip(&self.groups) {
@@ -79,14 +83,15 @@ impl DatabaseTask {
             tracing::info!(id = %first.database_id(), "the database is opened");
             self.table.set_opened(self.index, first.database_id(), responders);
         }
+        let pool = pool.with_lock_timeout(MarkerOptions::default().lock_timeout);
         let probe = DatabaseProbe { pool, markers: stores.into_iter().next() };
         Box::pin(probe.run(&self.table, self.index)).await;
         Ok(())
     }
 
-    fn start_responder<D: Database>(
+    fn start_responder(
         &self,
-        markers: &MarkerStore<D>,
+        markers: &MarkerStore,
         group: &Arc<GroupChecker>,
         stopped: &CancellationToken,
     ) -> Arc<dyn GroupDatabase> {
@@ -105,7 +110,10 @@ impl DatabaseTask {
             // This ends the queue, and with it the task that sends late verdicts.
             drop(late_verdicts);
         }));
-        self.supervisor.spawn("the marker cleanup task", markers.cleaner().run_until(stopped.clone()));
+        self.supervisor.spawn(
+            "the marker cleanup task",
+            markers.cleaner().run_until(stopped.clone(), group.counters.add_cleaner()),
+        );
         let sending = group.clone().send_late_verdicts(markers.database_id(), queue);
         self.tasks.spawn(self.supervisor.supervise("the task for late verdicts", sending));
         responder
@@ -113,13 +121,13 @@ impl DatabaseTask {
 }
 
 /// Finds out whether the database is usable. One probe serves all its groups.
-struct DatabaseProbe<D: Database> {
-    pool: MaintenancePool<D>,
+struct DatabaseProbe {
+    pool: SdkPool,
     /// `None`: the database's services only consume.
-    markers: Option<MarkerStore<D>>,
+    markers: Option<MarkerStore>,
 }
 
-impl<D: Database> DatabaseProbe<D> {
+impl DatabaseProbe {
     /// Probes until `txn-checker new-identity` has changed the database's id, so that the caller opens it again. Any
     /// other change of the id fails the probe, because the address then leads to the wrong database.
     async fn run(self, table: &DatabaseTable, index: usize) {
@@ -140,7 +148,9 @@ impl<D: Database> DatabaseProbe<D> {
     }
 
     async fn has_new_identity(&self) -> bool {
-        let Ok(Ok(Some(id))) = timeout(PROBE_TIMEOUT, marker::database_id(&self.pool)).await else { return false };
+        let Ok(Ok(Some(id))) = timeout(PROBE_TIMEOUT, identity::select(&mut self.pool.reader())).await else {
+            return false;
+        };
         self.markers.as_ref().is_some_and(|markers| id.has_same_origin(markers.database_id()))
     }
 
@@ -150,42 +160,38 @@ impl<D: Database> DatabaseProbe<D> {
 }
 
 /// Waits for the database and its tables, and opens the markers of each producer group.
-async fn open_when_available<D: Database>(
-    database: &D,
+async fn open_when_available(
+    pool: &SdkPool,
     options: &CheckedDatabaseOptions,
-) -> Result<Vec<MarkerStore<D>>, DatabaseError> {
-    let inbox = Inbox::new(database.clone());
-    let dialect = inbox.database()?.dialect();
+) -> Result<Vec<MarkerStore>, DatabaseError> {
     let mut is_advice_logged = false;
-    while !options.create_tables && !retry_outages(dialect, || inbox.is_migrated()).await? {
+    while !options.create_tables && !retry_outages(|| schema::is_current(pool)).await? {
         if !std::mem::replace(&mut is_advice_logged, true) {
             tracing::warn!(
                 "the checkback_* tables are missing or too old, and the checker waits for them: run the service's migrations \
                  with the SQL of `txn-checker schema {}`, or start the checker with --create-tables",
-                dialect.migration_directory
+                pool.engine().name()
             );
         }
         sleep(PROBE_INTERVAL).await;
     }
     if options.groups.is_empty() {
-        retry_outages(dialect, || inbox.prepare()).await?;
+        retry_outages(|| schema::prepare(pool)).await?;
     }
     let mut stores = Vec::new();
     for group in &options.groups {
-        stores.push(
-            retry_outages(dialect, || MarkerStore::open(database.clone(), group, MarkerOptions::default())).await?,
-        );
+        stores.push(retry_outages(|| MarkerStore::open_on(pool, group, MarkerOptions::default())).await?);
     }
     Ok(stores)
 }
 
-async fn retry_outages<T, F>(dialect: &Dialect, attempt: impl Fn() -> F) -> Result<T, DatabaseError>
+async fn retry_outages<T, F>(attempt: impl Fn() -> F) -> Result<T, DatabaseError>
 where
     F: Future<Output = Result<T, DatabaseError>>,
 {
     loop {
         match with_timeout(Box::pin(attempt())).await {
-            Err(error) if error.is_outage(dialect) => {
+            Err(error) if error.is_outage() => {
                 tracing::warn!(%error, "the database is unavailable; the checker waits for it");
             }
             result => return result,
@@ -211,7 +217,7 @@ impl VerdictWaiter for HeldCheck {
     const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
     /// With this lookahead, each of the watcher's marker queries includes all transactions watched for under 100 ms.
     const LOOKAHEAD: Duration = Duration::from_millis(25);
-    const CONCURRENT_FENCES: u8 = 4;
+    const CONCURRENT_FENCES: u8 = 2;
 
     fn topic(&self) -> &str {
         &self.half.topic
@@ -237,7 +243,7 @@ pub(super) trait GroupDatabase: Send + Sync {
     fn watched(&self) -> &WatchList<HeldCheck>;
 }
 
-impl<D: Database> GroupDatabase for CheckResponder<D> {
+impl GroupDatabase for CheckResponder {
     fn respond(&self, check: TransactionCheck) -> BoxFuture<'_, CheckResponse> {
         Box::pin(self.decide(check))
     }
@@ -253,15 +259,15 @@ impl<D: Database> GroupDatabase for CheckResponder<D> {
 }
 
 /// Responds to the checks of one producer group.
-struct CheckResponder<D: Database> {
-    markers: MarkerStore<D>,
+struct CheckResponder {
+    markers: MarkerStore,
     watched: Arc<WatchList<HeldCheck>>,
     long_holds: Arc<Semaphore>,
     /// Weak, so that the queue ends with the watcher.
     late_verdicts: mpsc::WeakSender<LateVerdict>,
 }
 
-impl<D: Database> CheckResponder<D> {
+impl CheckResponder {
     async fn decide(&self, check: TransactionCheck) -> CheckResponse {
         let id = check.message.property(TRANSACTION_ID_PROPERTY).and_then(|id| id.parse::<TransactionId>().ok());
         if follows_contract(&check.message)

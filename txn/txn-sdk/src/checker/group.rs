@@ -55,7 +55,7 @@ pub(super) struct GroupChecker {
     table: Arc<DatabaseTable>,
     producer: SetOnce<Producer>,
     pub(super) long_holds: Arc<Semaphore>,
-    counters: TxnCounters,
+    pub(super) counters: TxnCounters,
     /// A check has got no verdict because of a database's state, since the group last registered.
     has_declined: AtomicBool,
     /// When the last error about another database was logged.

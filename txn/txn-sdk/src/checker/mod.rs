@@ -74,6 +74,8 @@ pub struct CheckedDatabaseStatus {
     pub name: String,
     /// Why its half messages get no verdict now. `None`: it is usable.
     pub error: Option<String>,
+    /// For how many seconds its oldest expired inbox row has been due for deletion.
+    pub oldest_due_row_seconds: u64,
 }
 
 /// Responds to the checkbacks of producer groups whose services follow the SQL contract, and deletes their old marker and
@@ -179,6 +181,7 @@ impl TxnChecker {
         let status = |entry: &DatabaseEntry| CheckedDatabaseStatus {
             name: entry.name.clone(),
             error: panic.as_deref().or(entry.error()).map(str::to_owned),
+            oldest_due_row_seconds: entry.inbox_lag.seconds(),
         };
         self.table.read().iter().map(status).collect()
     }

@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use super::{CheckedDatabaseOptions, database::GroupDatabase};
 use crate::id::DatabaseId;
+use crate::metrics::CleanupLag;
 
 const DUPLICATE_ID: &str = "another database of this checker has the same id, so the messages of both wait: list each \
     database once, and run `txn-checker new-identity` on a shard that began as a copy";
@@ -27,6 +28,7 @@ pub(super) struct DatabaseEntry {
     pub(super) is_duplicate: bool,
     /// The responder of each producer group, by the name of the group.
     pub(super) responders: BTreeMap<String, Arc<dyn GroupDatabase>>,
+    pub(super) inbox_lag: Arc<CleanupLag>,
     health: Health,
 }
 
@@ -38,6 +40,7 @@ impl DatabaseEntry {
             id: None,
             is_duplicate: false,
             responders: BTreeMap::new(),
+            inbox_lag: Arc::default(),
             health: Health::Opening,
         }
     }

@@ -10,8 +10,8 @@ use super::{
     identity::{InboxLookupKeys, InboxMatch},
     shard::InboxShard,
 };
-use crate::clock;
-use crate::database::{self, Database, DatabaseError, InboxBatchSql, SqlCommitError, SqlValue, UserTransaction};
+use crate::database::{Database, DatabaseError, SqlTransaction, UserTransaction, require_durable};
+use crate::tables::inbox::{self, InboxInsert, InsertResult};
 
 /// A message with the keys of its row.
 struct BatchEntry<'m> {
@@ -26,21 +26,21 @@ impl<D: Database> Inbox<D> {
     /// message. `None` means that the handler gets it: it is new, or an operator repeats it.
     pub(super) async fn admit(
         &self,
-        shard: &InboxShard<D>,
+        shard: &InboxShard,
         group: &str,
         batch: &[&ReceivedMessage],
-    ) -> Result<(UserTransaction<D>, Vec<Option<InboxMatch>>), InboxError> {
+    ) -> Result<(UserTransaction, Vec<Option<InboxMatch>>), InboxError> {
         let mut entries = Vec::with_capacity(batch.len());
         for (index, message) in batch.iter().copied().enumerate() {
             entries.push(BatchEntry { index, message, identity: self.lookup_keys(group, message)? });
         }
         // Overlapping batches lock their rows in the same order. The sort is stable, so the first message of a key wins.
-        entries.sort_by(|one, other| one.identity.lock_order().cmp(&other.identity.lock_order()));
+        entries.sort_by(|one, other| one.identity.row().key.cmp(other.identity.row().key));
 
         let mut work = shard.begin().await?;
         let mut matches = vec![None; batch.len()];
-        let inserted = insert_all::<D>(&mut work.tx, &entries).await?;
-        let all_are_new = inserted == entries.len() && verify_all::<D>(&mut work.tx, &entries).await?;
+        let rows: Vec<_> = entries.iter().map(|entry| entry.identity.row()).collect();
+        let InsertResult { inserted, all_are_new } = inbox::insert(&mut work.tx, &rows).await?;
         if !all_are_new {
             if inserted > 0 {
                 // These rows would make their own messages look like duplicates.
@@ -48,18 +48,18 @@ impl<D: Database> Inbox<D> {
                 work = shard.begin().await?;
             }
             for entry in &entries {
-                matches[entry.index] = admit_one::<D>(&mut work.tx, entry).await?;
+                matches[entry.index] = admit_one(&mut work.tx, entry).await?;
             }
         }
         let oldest = new_messages(batch, &matches).into_iter().min_by_key(|message| horizon::born(message).0);
         if let Some(oldest) = oldest {
-            horizon::require_remembered::<D>(&mut work.tx, group, oldest).await?;
+            horizon::require_remembered(&mut work.tx, group, oldest).await?;
         }
         Ok((work, matches))
     }
 }
 
-impl<D: Database> InboxShard<D> {
+impl InboxShard {
     /// Keeps the rows of known messages for as long as their copies need them. Call it after the transaction of
     /// [`Inbox::admit`] has ended.
     ///
@@ -67,38 +67,30 @@ impl<D: Database> InboxShard<D> {
     /// row then takes the copy's time, so that it stays until the horizon has passed the copy, too.
     pub(super) async fn retain_duplicates(
         &self,
-        group: &str,
         batch: &[&ReceivedMessage],
         matches: &[Option<InboxMatch>],
     ) -> Result<(), InboxError> {
         let mut younger = Vec::new();
         for (message, known) in batch.iter().zip(matches) {
             if let Some(InboxMatch::SameMessage { row, .. } | InboxMatch::OtherMessage { row, .. }) = known
-                && row.born.0 < message.born_timestamp.0
+                && message.born_timestamp.0 > 0
+                && row.born < horizon::born(message)
             {
-                younger.push((message.tags().unwrap_or_default(), row.stored_key.as_str(), message.born_timestamp.0));
+                younger.push((&row.stored_key, horizon::born(message)));
             }
         }
         if younger.is_empty() {
             return Ok(());
         }
-        let dialect = self.database()?.dialect();
         // The updates lock rows in the same order as the inserts.
         younger.sort_unstable();
         let mut work = self.begin().await?;
-        for (tag, key, born_ms) in younger {
-            let values = [
-                SqlValue::Number(born_ms),
-                SqlValue::Bytes(group.as_bytes()),
-                SqlValue::Bytes(batch[0].topic.as_bytes()),
-                SqlValue::Bytes(tag.as_bytes()),
-                SqlValue::Bytes(key.as_bytes()),
-            ];
-            if D::execute(&mut work.tx, dialect.raise_inbox_born, &values).await? == 0 {
+        for (key, born) in younger {
+            if !inbox::raise_born(&mut work.tx, key, born).await? {
                 return Err(InboxError::NotWritten);
             }
         }
-        Ok(Box::pin(work.commit(&[])).await.map_err(SqlCommitError::into_error)?)
+        Ok(Box::pin(work.commit(&[])).await.map_err(DatabaseError::from)?)
     }
 }
 
@@ -110,68 +102,21 @@ pub(super) fn new_messages<'m>(
     batch.iter().zip(matches).filter(|(_, known)| known.is_none()).map(|(message, _)| *message).collect()
 }
 
-/// Inserts the rows with few statements, and returns how many went in. It stops after a statement that skips a row.
-async fn insert_all<D: Database>(tx: &mut D::Tx, entries: &[BatchEntry<'_>]) -> Result<usize, DatabaseError> {
-    let mut inserted = 0;
-    while inserted < entries.len() {
-        let sql = InboxBatchSql::at_most(D::dialect_of(tx).insert_inbox_batch, entries.len() - inserted);
-        let mut values = Vec::new();
-        for entry in &entries[inserted..inserted + sql.rows] {
-            values.extend(with_times(entry.identity.row(), entry.message));
-            if sql.verify.is_none() {
-                values.push(entry.identity.earlier_key());
-            }
-        }
-        let rows = database::insert_rows::<D>(tx, &sql.insert, &values).await? as usize;
-        inserted += rows;
-        if rows < sql.rows {
-            break;
-        }
-    }
-    Ok(inserted)
-}
-
-/// Checks the conditions that the dialect's insert does not check itself.
-async fn verify_all<D: Database>(tx: &mut D::Tx, mut entries: &[BatchEntry<'_>]) -> Result<bool, DatabaseError> {
-    while !entries.is_empty() {
-        let sql = InboxBatchSql::at_most(D::dialect_of(tx).insert_inbox_batch, entries.len());
-        let Some(verify) = &sql.verify else { break };
-        let mut values = Vec::new();
-        // Read the inbox table only if necessary. The first read fixes the transaction's snapshot, and MariaDB then
-        // rejects the handler's update of any row that has changed since.
-        let query = if entries[..sql.rows].iter().any(|entry| entry.identity.has_earlier()) {
-            for entry in &entries[..sql.rows] {
-                let [group, topic, tag, ..] = entry.identity.row();
-                values.extend([group, topic, tag, entry.identity.earlier_key()]);
-            }
-            &verify.durability_and_keys
-        } else {
-            &verify.durability
-        };
-        if D::row::<1>(tx, query, &values).await? != Some([Some(1)]) {
-            return Ok(false);
-        }
-        entries = &entries[sql.rows..];
-    }
-    Ok(true)
-}
-
 /// Writes the row of one message, and returns what the inbox knew about it.
-async fn admit_one<D: Database>(tx: &mut D::Tx, entry: &BatchEntry<'_>) -> Result<Option<InboxMatch>, InboxError> {
+async fn admit_one(tx: &mut SqlTransaction, entry: &BatchEntry<'_>) -> Result<Option<InboxMatch>, InboxError> {
     let BatchEntry { message, identity, .. } = entry;
-    let dialect = D::dialect_of(tx);
-    let is_written = database::insert::<D>(tx, dialect.insert_inbox, &with_times(identity.row(), message)).await?;
-    if is_written && !identity.has_earlier() {
+    let row = identity.row();
+    let is_written = insert_one(tx, row).await?;
+    if is_written && row.earlier_key.is_none() {
         return Ok(None);
     }
-    if !is_written {
-        database::require_durable::<D>(tx).await?;
-    } else if let Some(earlier) = identity.earlier_primary_key()
-        && database::probe_inbox_key::<D>(tx, earlier).await?
+    if is_written
+        && let Some(earlier) = row.earlier_key
+        && inbox::probe_key(tx, earlier).await?
     {
         return Ok(None);
     }
-    let rows = D::rows(tx, dialect.select_inbox, &identity.lookup_values()).await?;
+    let rows = inbox::select(tx, row).await?;
     match identity.find_match(&rows, is_written) {
         // Something other than an earlier row prevented the insert, and only an earlier row proves an effect.
         None if !is_written => Err(InboxError::NotWritten),
@@ -179,7 +124,7 @@ async fn admit_one<D: Database>(tx: &mut D::Tx, entry: &BatchEntry<'_>) -> Resul
             // The row under the key belongs to another message. Without a row of its own, this message would still be
             // shown as skipped.
             if let (InboxMatch::OtherMessage { .. }, false, Some(row)) = (known, is_written, identity.own_row()) {
-                database::insert::<D>(tx, dialect.insert_inbox, &with_times(row, message)).await?;
+                insert_one(tx, row).await?;
             }
             Ok(None)
         }
@@ -187,9 +132,11 @@ async fn admit_one<D: Database>(tx: &mut D::Tx, entry: &BatchEntry<'_>) -> Resul
     }
 }
 
-/// Completes the row of a message that is handled now.
-fn with_times<'v>(row: [SqlValue<'v>; 6], message: &ReceivedMessage) -> [SqlValue<'v>; 8] {
-    let [group, topic, tag, key, message_id, fingerprint] = row;
-    let [born, created] = [horizon::born(message), clock::now()].map(|time| SqlValue::Number(time.0));
-    [group, topic, tag, key, message_id, fingerprint, born, created]
+/// Inserts a row whatever its earlier key, and returns false if it was skipped.
+async fn insert_one(tx: &mut SqlTransaction, row: InboxInsert<'_>) -> Result<bool, DatabaseError> {
+    let result = inbox::insert(tx, &[InboxInsert { earlier_key: None, ..row }]).await?;
+    if !result.all_are_new {
+        require_durable(tx).await?;
+    }
+    Ok(result.inserted == 1)
 }

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::database::HealthCheck;
+use crate::database::SdkPool;
 use crate::metrics::Counter;
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub(super) fn downtime(shards: &[ShardAvailability]) -> Duration {
 }
 
 /// Repeats the check of one shard, and keeps its [`ShardAvailability::unconfirmed_since`] up to date.
-pub(super) async fn monitor(mut check: HealthCheck, shards: Arc<[ShardAvailability]>, shard: usize) {
+pub(super) async fn monitor(pool: SdkPool, shards: Arc<[ShardAvailability]>, shard: usize) {
     let state = &shards[shard];
     let mut postponed_before = 0;
     loop {
@@ -60,7 +60,7 @@ pub(super) async fn monitor(mut check: HealthCheck, shards: Arc<[ShardAvailabili
         // connection still works.
         let postponed = state.postponed.get();
         let all_fail = postponed > postponed_before && state.is_outage_logged.load(Ordering::Relaxed);
-        match check.run(all_fail).await {
+        match pool.check_health(all_fail).await {
             Ok(()) => {
                 postponed_before = postponed;
                 *state.unconfirmed_since.lock() = None;

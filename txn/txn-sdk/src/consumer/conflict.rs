@@ -5,7 +5,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use super::{HandlerError, InboxError, mode::DeliveryError};
-use crate::database::Dialect;
+use crate::database::SqlErrorCode;
 use crate::id::TransactionId;
 use crate::producer::{CommitError, TxnError};
 
@@ -14,15 +14,15 @@ pub(super) const MAX_RETRIES: u32 = 20;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-pub(super) fn is_conflict(error: &DeliveryError, dialect: &Dialect) -> bool {
+pub(super) fn is_conflict(error: &DeliveryError) -> bool {
     match error {
         DeliveryError::Inbox(InboxError::Database(cause))
         | DeliveryError::Commit {
             error: CommitError::RolledBack(TxnError::Database(cause) | TxnError::CommitRejected(cause)),
             ..
-        } => cause.is_conflict(dialect),
+        } => cause.is_conflict(),
         DeliveryError::Handler { error: HandlerError::Failed(error), lost_connection: false } => {
-            error.chain().filter_map(server_error).any(dialect.is_conflict)
+            error.chain().filter_map(server_error).any(|cause| SqlErrorCode::of(cause).is_conflict())
         }
         _ => false,
     }
@@ -36,6 +36,11 @@ fn server_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e dyn sqlx::er
         use sea_orm::TransactionError::{self, Connection, Transaction};
         if let Some(Connection(cause) | Transaction(cause)) = error.downcast_ref::<TransactionError<sea_orm::DbErr>>() {
             return server_error(cause.source()?);
+        }
+        match error.downcast_ref::<TransactionError<anyhow::Error>>() {
+            Some(Connection(cause)) => return server_error(cause.source()?),
+            Some(Transaction(cause)) => return cause.chain().find_map(server_error),
+            None => {}
         }
         if let Some(sea_orm::RuntimeErr::SqlxError(cause)) = error.downcast_ref() {
             return cause.as_database_error();

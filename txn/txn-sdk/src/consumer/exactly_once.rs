@@ -13,7 +13,7 @@ use super::{BoxedHandler, Consumer, ConsumerCounters, DeliveryResult, HandlerErr
 use super::{
     admission::new_messages, availability, conflict, horizon::InboxCleaner, identity::InboxMatch, shard::InboxShard,
 };
-use crate::database::{Database, DatabaseError, HealthCheck, UserTransaction, write_barrier};
+use crate::database::{Database, DatabaseError, Engine, UserTransaction, write_barrier};
 use crate::failpoints::reach;
 use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
 
@@ -41,8 +41,8 @@ impl<D: Database, S> Consumer<Inbox<D>, S> {
     /// Returns the driver's error if the database cannot be reached, if the tables were not [prepared](Self::prepare),
     /// or if a batch waits five seconds for a lock. Earlier batches stay deleted.
     pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
-        let clean = |cleaner: InboxCleaner<D>| async move { cleaner.clean(now, &CancellationToken::new()).await };
-        let rounds: Vec<_> = self.mode.cleaners(&self.group)?.into_iter().map(clean).collect();
+        let clean = |cleaner: InboxCleaner| async move { cleaner.clean(now).await };
+        let rounds: Vec<_> = self.mode.cleaners(&self.group, &self.counters)?.into_iter().map(clean).collect();
         join_all(rounds).await.into_iter().sum()
     }
 
@@ -64,14 +64,15 @@ impl<D: Database> DeliveryBackend for Inbox<D> {
         stopped: CancellationToken,
     ) -> Result<(), DatabaseError> {
         self.prepare_group(group).await?;
-        for cleaner in self.cleaners(group)? {
+        for cleaner in self.cleaners(group, &counters.counters)? {
             counters.supervisor.spawn("the inbox cleanup task", cleaner.run_until(stopped.clone()));
         }
         for (index, shard) in self.shards.iter().enumerate() {
-            let Some(mut check) = HealthCheck::new(shard.database()?) else { continue };
-            // This opens the connection before the first delivery. The monitor reports an error that lasts.
-            let _ = Box::pin(check.run(false)).await;
-            let monitor = Box::pin(availability::monitor(check, counters.shards.clone(), index));
+            let pool = shard.pool()?.clone();
+            if pool.engine() == Engine::Sqlite {
+                continue;
+            }
+            let monitor = Box::pin(availability::monitor(pool, counters.shards.clone(), index));
             let stopped = stopped.clone();
             counters.supervisor.spawn("the database's health check", async move {
                 stopped.run_until_cancelled(monitor).await;
@@ -105,17 +106,16 @@ impl<D: Database> DeliveryBackend for Inbox<D> {
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
         reach("inbox-before-row");
         let shard = &self.shards[shard];
-        let dialect = shard.database().map_err(InboxError::Database)?.dialect();
         let mut retries = 0;
         let matches = loop {
             match Box::pin(self.run_transaction(group, handler, shard, batch)).await {
-                Err(error) if retries < conflict::MAX_RETRIES && conflict::is_conflict(&error, dialect) => {}
+                Err(error) if retries < conflict::MAX_RETRIES && conflict::is_conflict(&error) => {}
                 result => break result?,
             }
             conflict::back_off(retries).await;
             retries += 1;
         };
-        shard.retain_duplicates(group, batch, &matches).await?;
+        shard.retain_duplicates(batch, &matches).await?;
         Ok(matches)
     }
 }
@@ -125,7 +125,7 @@ impl<D: Database> Inbox<D> {
         &self,
         group: &str,
         handler: &BoxedHandler<Transaction<D>>,
-        shard: &InboxShard<D>,
+        shard: &InboxShard,
         batch: &[&ReceivedMessage],
     ) -> Result<Vec<Option<InboxMatch>>, DeliveryError> {
         let (mut work, matches) = self.admit(shard, group, batch).await?;
@@ -135,7 +135,7 @@ impl<D: Database> Inbox<D> {
         } else {
             // The commit of the new rows also confirms the earlier rows of the batch's duplicates. A repeat has no new row.
             if new.len() < batch.len() && new.iter().all(|message| message.repeats) {
-                Box::pin(write_barrier::<D>(&mut work.tx)).await.map_err(InboxError::Database)?;
+                Box::pin(write_barrier(&mut work.tx)).await.map_err(InboxError::Database)?;
             }
             shard.run_handler(handler, work, new).await?;
         }
@@ -143,16 +143,15 @@ impl<D: Database> Inbox<D> {
     }
 }
 
-impl<D: Database> InboxShard<D> {
-    async fn run_handler(
+impl InboxShard {
+    async fn run_handler<D: Database>(
         &self,
         handler: &BoxedHandler<Transaction<D>>,
-        work: UserTransaction<D>,
+        work: UserTransaction,
         messages: Vec<ReceivedMessage>,
     ) -> Result<(), DeliveryError> {
         reach("inbox-after-row");
-        let session = D::session(&work.tx).clone();
-        let dialect = session.dialect();
+        let session = work.tx.session().clone();
         let mut effect = Transaction::for_handler(work, self.producer.clone());
         let handled = tokio::select! {
             biased;
@@ -162,8 +161,7 @@ impl<D: Database> InboxShard<D> {
         if let Err(error) = handled {
             // The handler's error may come from another connection, so the rollback has to show whether the connection is alive.
             let rollback = tokio::time::timeout(ROLLBACK_TIMEOUT, Box::pin(effect.try_rollback())).await;
-            let lost_connection =
-                session.is_discarded() || matches!(rollback, Ok(Err(cause)) if cause.is_outage(dialect));
+            let lost_connection = session.is_discarded() || matches!(rollback, Ok(Err(cause)) if cause.is_outage());
             return Err(DeliveryError::Handler { error, lost_connection });
         }
         reach("inbox-after-effect");
@@ -171,7 +169,7 @@ impl<D: Database> InboxShard<D> {
             let lost_connection = match &error {
                 CommitError::InDoubt(InDoubtError { cause, .. })
                 | CommitError::RolledBack(TxnError::Database(cause) | TxnError::CommitRejected(cause)) => {
-                    session.is_discarded() || cause.is_outage(dialect)
+                    session.is_discarded() || cause.is_outage()
                 }
                 CommitError::RolledBack(_) => false,
             };

@@ -3,31 +3,40 @@
 //!
 //! The horizon follows the messages that the group has handled, not the clock. So a group that is behind loses nothing.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use mq_client::ReceivedMessage;
+use mq_client::{ReceivedMessage, property};
 use mq_protocol::ids::UnixMillis;
 use tokio_util::sync::CancellationToken;
 
 use super::InboxError;
-use crate::cleanup::{self, BATCH_ROWS};
+use crate::cleanup::{self, DueRows};
 use crate::clock;
-use crate::database::{Database, DatabaseError, InboxExpiry, MaintenancePool, RowColumns, SqlValue, SqlWriter};
+use crate::database::{DatabaseError, SdkPool, SqlTransaction};
+use crate::metrics::CleanupLag;
+use crate::tables::expiry::STEP_ROWS;
+use crate::tables::inbox::{self, GroupId, SubscriptionId};
 
+pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(super) const DEFAULT_DELETE_DELAY: Duration = Duration::from_secs(60);
 /// Rows stay for at least this long. So every horizon is at least half of it in the past, whatever the cleaner's clock says.
 const MIN_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// A message that was born this close to the present is after every horizon, so its delivery needs no query.
 const RECENT_MS: u64 = 3600 * 1000;
 
-/// Returns when the message was sent. A message without that time counts as sent now.
+/// Returns the time from which a message's age counts: its send, plus its delay. A message without that time counts as sent now.
 pub(super) fn born(message: &ReceivedMessage) -> UnixMillis {
-    if message.born_timestamp.0 > 0 { message.born_timestamp } else { clock::now() }
+    if message.born_timestamp.0 <= 0 {
+        return clock::now();
+    }
+    let delay_ms = message.property(property::DELAY_FROM_COMMIT_MS).and_then(|text| text.parse().ok()).unwrap_or(0);
+    UnixMillis(message.born_timestamp.0.saturating_add(delay_ms.max(0)))
 }
 
 /// Fails if an earlier row of the message may have been deleted. Call it after the insert of the message's row: a cleaner
 /// that made room for that insert has raised the horizon before.
-pub(super) async fn require_remembered<D: Database>(
-    tx: &mut D::Tx,
+pub(super) async fn require_remembered(
+    tx: &mut SqlTransaction,
     group: &str,
     message: &ReceivedMessage,
 ) -> Result<(), InboxError> {
@@ -36,85 +45,101 @@ pub(super) async fn require_remembered<D: Database>(
     if message.repeats || now.0.abs_diff(born.0) < RECENT_MS {
         return Ok(());
     }
-    let values = [SqlValue::Bytes(group.as_bytes()), SqlValue::Bytes(message.topic.as_bytes())];
-    match D::row::<2>(tx, D::dialect_of(tx).select_inbox_horizon, &values).await? {
-        Some([Some(horizon), Some(allow_until)]) if born.0 < horizon && allow_until <= now.0 => {
-            Err(InboxError::TooOld { born, horizon: UnixMillis(horizon) })
-        }
+    let subscription = SubscriptionId::of(group, &message.topic);
+    match inbox::select_horizon(tx, subscription, now).await? {
+        Some(horizon) if born < horizon => Err(InboxError::TooOld { subscription_id: subscription.0, born, horizon }),
         _ => Ok(()),
     }
 }
 
-/// Deletes the old inbox rows of a consumer group.
-pub(crate) struct InboxCleaner<D> {
-    maintenance_pool: MaintenancePool<D>,
-    group: String,
-    half_retention_ms: i64,
-    /// The pause between raising horizons and deleting rows. With REPEATABLE READ, a transaction of PostgreSQL that began
-    /// before the raise reads the old horizon. The pause lets its insert still find the row.
-    delete_delay: Duration,
+pub(super) async fn stored_retention(pool: &SdkPool, group: GroupId) -> Result<Duration, DatabaseError> {
+    Ok(inbox::select_retention(&mut pool.reader(), group).await?.unwrap_or(DEFAULT_RETENTION))
 }
 
-impl<D: Database> InboxCleaner<D> {
-    pub(super) fn new(
-        maintenance_pool: MaintenancePool<D>,
-        group: &str,
-        retention: Duration,
-        delete_delay: Duration,
-    ) -> Self {
-        let half_retention_ms = i64::try_from(retention.max(MIN_RETENTION).as_millis() / 2).unwrap_or(i64::MAX);
-        Self { maintenance_pool, group: group.to_owned(), half_retention_ms, delete_delay }
+/// Deletes old inbox rows.
+pub(crate) struct InboxCleaner {
+    pub(super) pool: SdkPool,
+    /// Empty: all groups.
+    pub(super) groups: Vec<GroupId>,
+    /// `None`: the retention that each group has stored.
+    pub(super) retention: Option<Duration>,
+    /// The pause between raising horizons and deleting rows. With REPEATABLE READ, a transaction of PostgreSQL that began
+    /// before the raise reads the old horizon. The pause lets its insert still find the row.
+    pub(super) delete_delay: Duration,
+    pub(super) lag: Arc<CleanupLag>,
+}
+
+impl InboxCleaner {
+    pub(crate) fn for_checker(pool: SdkPool, groups: &[String], lag: Arc<CleanupLag>) -> Self {
+        Self {
+            pool,
+            groups: groups.iter().map(GroupId::of).collect(),
+            retention: None,
+            delete_delay: DEFAULT_DELETE_DELAY,
+            lag,
+        }
     }
 
     pub(crate) async fn run_until(self, shutdown: CancellationToken) {
-        while shutdown.run_until_cancelled(cleanup::wait_for_next_round()).await.is_some() {
-            cleanup::log_round(self.clean(clock::now(), &shutdown).await);
-        }
+        let rounds = async {
+            loop {
+                cleanup::wait_for_next_round().await;
+                self.round().await;
+            }
+        };
+        shutdown.run_until_cancelled(rounds).await;
+    }
+
+    pub(crate) async fn round(&self) {
+        cleanup::report_round(self.clean(clock::now()).await, &self.lag);
     }
 
     /// Raises the horizons, waits for `delete_delay`, and deletes the rows that are too old at `now`. Returns their number.
-    /// A shutdown ends the wait, and leaves the rows to a later clean-up.
-    pub(super) async fn clean(&self, now: UnixMillis, shutdown: &CancellationToken) -> Result<u64, DatabaseError> {
-        let Some(UnixMillis(created_before_ms)) = self.cutoff(now).await? else { return Ok(0) };
-        let pool = &self.maintenance_pool;
-        let group = SqlValue::Bytes(self.group.as_bytes());
-        let cutoff = SqlValue::Number(created_before_ms);
-        let horizons = pool.rows::<1, 1>(pool.dialect().next_inbox_horizons, &[group, cutoff]).await?;
-        for RowColumns { bytes: [topic], numbers: [horizon] } in &horizons {
-            let values = [group, SqlValue::Bytes(topic), SqlValue::Number(*horizon)];
-            pool.execute(pool.dialect().raise_inbox_horizon, &values).await?;
+    pub(super) async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
+        let only_group = if let [group] = self.groups[..] { Some(group) } else { None };
+        let mut subscriptions = inbox::list_subscriptions(&mut self.pool.reader(), only_group).await?;
+        subscriptions.retain(|subscription| self.groups.is_empty() || self.groups.contains(&subscription.group()));
+        let mut due = Vec::new();
+        for of_group in Vec::from_iter(subscriptions.chunk_by(|one, other| one.group() == other.group())) {
+            let Some(cutoff) = self.cutoff(of_group, now).await? else { continue };
+            for subscription in of_group {
+                due.extend(self.raise_horizon(*subscription, cutoff).await?);
+            }
         }
-        if horizons.is_empty() || shutdown.run_until_cancelled(tokio::time::sleep(self.delete_delay)).await.is_none() {
-            return Ok(0);
+        if !due.is_empty() {
+            tokio::time::sleep(self.delete_delay).await;
         }
-        let mut deleted = 0;
-        for RowColumns { bytes: [topic], numbers: [horizon] } in &horizons {
-            let values = [
-                SqlValue::Number(0),
-                cutoff,
-                group,
-                SqlValue::Bytes(topic),
-                SqlValue::Number(*horizon),
-                SqlValue::Number(BATCH_ROWS),
-            ];
-            let expiry = InboxExpiry { group: &self.group, topic, created_before_ms, born_before_ms: *horizon };
-            let delete = |writer: &SqlWriter, rows: &[RowColumns<2, 1>]| writer.delete_inbox(expiry, rows);
-            let select = pool.dialect().expired_inbox;
-            deleted +=
-                cleanup::delete_in_batches(pool, select, &values, |row| SqlValue::Number(row.numbers[0]), delete)
-                    .await?;
-        }
-        Ok(deleted)
+        cleanup::delete_in_steps(&self.pool, due, &self.lag).await
+    }
+
+    /// Moves the horizon past the messages of the last rows before the cutoff. An earlier row with a younger message waits for a
+    /// later clean-up. A message counts as born no later than its row, so a sender's wrong clock cannot push the horizon ahead.
+    async fn raise_horizon(
+        &self,
+        subscription: SubscriptionId,
+        cutoff: UnixMillis,
+    ) -> Result<Option<DueRows>, DatabaseError> {
+        let last_rows = inbox::select_newest(&mut self.pool.reader(), subscription, cutoff, STEP_ROWS).await?;
+        let Some(youngest) = last_rows.iter().map(|row| row.born.min(row.created)).max() else { return Ok(None) };
+        let horizon = UnixMillis(youngest.0 + 1);
+        inbox::raise_horizon(&mut self.pool.writer(), subscription, horizon).await?;
+        Ok(Some(DueRows { rows: inbox::expiring(subscription, horizon), span: UnixMillis(0)..cutoff }))
     }
 
     /// Returns the time before which rows are too old: half the retention before the newest row that is itself half the
     /// retention old. For a busy group that is the retention before `now`. It stands still for a group that has stopped, and
     /// for half the retention after its return, in which the group catches up with its slowest queue and its retries.
-    async fn cutoff(&self, now: UnixMillis) -> Result<Option<UnixMillis>, DatabaseError> {
-        let pool = &self.maintenance_pool;
-        let latest = now.0.saturating_sub(self.half_retention_ms);
-        let values = [SqlValue::Bytes(self.group.as_bytes()), SqlValue::Number(latest)];
-        let newest = pool.rows::<0, 1>(pool.dialect().newest_inbox, &values).await?;
-        Ok(newest.first().map(|row| UnixMillis(row.numbers[0].saturating_sub(self.half_retention_ms))))
+    async fn cutoff(&self, of_group: &[SubscriptionId], now: UnixMillis) -> Result<Option<UnixMillis>, DatabaseError> {
+        let retention = match self.retention {
+            Some(retention) => retention,
+            None => stored_retention(&self.pool, of_group[0].group()).await?,
+        };
+        let half = retention.max(MIN_RETENTION) / 2;
+        let mut newest = None;
+        for subscription in of_group {
+            let rows = inbox::select_newest(&mut self.pool.reader(), *subscription, now.minus(half), 1).await?;
+            newest = newest.max(rows.first().map(|row| row.created));
+        }
+        Ok(newest.map(|created| created.minus(half)))
     }
 }

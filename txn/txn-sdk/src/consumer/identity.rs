@@ -5,15 +5,15 @@ use std::{fmt, iter, sync::Arc};
 
 use mq_client::{ReceivedMessage, property};
 use mq_protocol::{fingerprint::inbox_fingerprint, ids::UnixMillis};
+use sha2::{Digest, Sha256};
 
-use super::InboxError;
-use crate::database::{RowColumns, SqlValue};
+use super::{InboxError, horizon};
+use crate::tables::inbox::{InboxInsert, InboxRow, SubscriptionId};
 
-/// Longest key, tag and unique id of a message. Longer ones are rejected, because cutting them could make two of them
-/// equal.
-const MAX_KEY_BYTES: usize = 1024;
-/// Longest group and topic. With this limit, every database can index group, topic, tag and key together.
-const MAX_NAME_BYTES: usize = 255;
+/// The size of the column `message_id`. A longer identity is rejected, because cutting it could make two of them equal.
+const MAX_IDENTITY_BYTES: usize = 1024;
+/// A row's key begins with this much of a business key, so that consecutive order numbers are neighbours in the index.
+const SORTED_KEY_BYTES: usize = 32;
 
 /// What makes two deliveries the same message.
 #[derive(Clone, Default)]
@@ -41,16 +41,15 @@ impl DedupeKey {
         Self::By(Arc::new(choose))
     }
 
-    /// `own_key` is the key for [`DedupeKey::Message`].
-    fn row_key(&self, message: &ReceivedMessage, own_key: &InboxRowKey) -> Result<InboxRowKey, InboxError> {
+    /// `None`: the message's identity is its key.
+    fn business_key(&self, message: &ReceivedMessage) -> Result<Option<String>, InboxError> {
         let mut keys = message.keys();
-        let key = match (self, keys.next(), keys.next()) {
-            (Self::By(choose), ..) => InboxRowKey::business(choose(message).ok_or(InboxError::NoKey)?),
-            (Self::Business, Some(_), Some(_)) => return Err(InboxError::SeveralKeys),
-            (Self::Business, Some(key), None) => InboxRowKey::business(key.to_owned()),
-            (Self::Business, None, _) | (Self::Message, ..) => own_key.clone(),
-        };
-        if key.name.is_empty() { Err(InboxError::NoKey) } else { Ok(key) }
+        match (self, keys.next(), keys.next()) {
+            (Self::By(choose), ..) => choose(message).ok_or(InboxError::NoKey).map(Some),
+            (Self::Business, Some(_), Some(_)) => Err(InboxError::SeveralKeys),
+            (Self::Business, key, _) => Ok(key.map(str::to_owned)),
+            (Self::Message, ..) => Ok(None),
+        }
     }
 }
 
@@ -69,42 +68,50 @@ impl fmt::Debug for DedupeKey {
 struct InboxRowKey {
     /// The business key or the id, as operators see it.
     name: String,
-    /// The value of the column `message_key`.
-    stored: String,
+    /// The value of the column `row_key`.
+    stored: Vec<u8>,
     /// True if no other message has this key.
     is_unique: bool,
 }
 
-impl InboxRowKey {
-    fn business(name: String) -> Self {
-        Self { stored: name.clone(), name, is_unique: false }
+/// Returns a prefix that keeps new rows together in the index, followed by a hash. `docs/reference/sql-contract.md` defines it.
+fn stored_key(group: &str, message: &ReceivedMessage, key: &str, time: Option<Vec<u8>>) -> Vec<u8> {
+    let mut hash = Sha256::new();
+    for part in [group, &message.topic, message.tags().unwrap_or_default(), key] {
+        hash.update((part.len() as u32).to_be_bytes());
+        hash.update(part);
     }
+    let digest = hash.finalize();
+    match time {
+        // PostgreSQL adds one byte for the length, and pads to eight. The hash only separates messages with the same prefix.
+        Some(time) => [&time, &digest[..9]].concat(),
+        None => [&[0xff], &key.as_bytes()[..key.len().min(SORTED_KEY_BYTES)], &digest[..16]].concat(),
+    }
+}
 
-    fn unique(id: &str, fingerprint: u32) -> Self {
-        Self { name: id.to_owned(), stored: format!("{id}#{fingerprint:08x}"), is_unique: true }
+/// Returns the four bytes of time and two of the counter in an id of RocketMQ's clients. Those for gRPC make 34 digits.
+fn time_and_counter(id: &str) -> Option<Vec<u8>> {
+    if id.len() < 32 || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
     }
-
-    fn is_valid(&self) -> bool {
-        !self.name.is_empty() && self.stored.len() <= MAX_KEY_BYTES
-    }
+    let time = if id.len() == 34 { 18 } else { id.len() - 12 };
+    hex::decode([&id[time..time + 8], &id[id.len() - 4..]].concat()).ok()
 }
 
 /// The key of a message's inbox row, and the other key under which a row of the message may be.
 #[derive(Debug)]
 pub(super) struct InboxLookupKeys {
-    group: String,
-    topic: String,
-    tag: String,
+    subscription: SubscriptionId,
+    born: UnixMillis,
     key: InboxRowKey,
-    message_id: String,
-    fingerprint: i64,
+    /// The message's id and fingerprint.
+    identity: String,
     /// The key of a row that a consumer with another [`DedupeKey`], or an operator's repeat, may have written for this message.
     earlier: Option<InboxRowKey>,
 }
 
 /// What the inbox has for a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum InboxMatch {
     /// The message had its effect. The row with this key says so.
     SameMessage { key: String, at: UnixMillis, row: MatchedRow },
@@ -114,68 +121,62 @@ pub enum InboxMatch {
 
 /// The row that an [`InboxMatch`] comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct MatchedRow {
-    /// The value of the column `message_key`.
-    pub(super) stored_key: String,
+    /// The value of the column `row_key`.
+    pub(super) stored_key: Vec<u8>,
     /// When the youngest message that this row stands for was sent.
     pub(super) born: UnixMillis,
 }
 
 impl InboxLookupKeys {
     pub(super) fn new(group: &str, message: &ReceivedMessage, key: &DedupeKey) -> Result<Self, InboxError> {
+        let id = &message.message_id;
         let fingerprint = inbox_fingerprint(message.property(property::KEYS).unwrap_or_default(), &message.body);
-        let own_key = InboxRowKey::unique(&message.message_id, fingerprint);
-        let earlier = match key {
-            // The consumer may have used the business key before.
-            DedupeKey::Message => DedupeKey::Business.row_key(message, &own_key).ok(),
-            DedupeKey::Business | DedupeKey::By(_) => Some(own_key.clone()),
-        };
-        let key = key.row_key(message, &own_key)?;
-        let earlier = earlier.filter(|other| other.stored != key.stored && other.is_valid());
-        let identity = Self {
-            group: group.to_owned(),
-            topic: message.topic.to_string(),
-            tag: message.tags().unwrap_or_default().to_owned(),
-            key,
-            message_id: message.message_id.to_string(),
-            fingerprint: i64::from(fingerprint),
-            earlier,
-        };
-        identity.check()?;
-        Ok(identity)
-    }
-
-    fn check(&self) -> Result<(), InboxError> {
-        for (part, text, limit) in [
-            ("group", &self.group, MAX_NAME_BYTES),
-            ("topic", &self.topic, MAX_NAME_BYTES),
-            ("tag", &self.tag, MAX_KEY_BYTES),
-            ("key", &self.key.stored, MAX_KEY_BYTES),
-            ("unique key", &self.message_id, MAX_KEY_BYTES),
-        ] {
-            if text.len() > limit {
-                return Err(InboxError::TooLong { part, bytes: text.len(), limit });
-            }
+        let identity = format!("{id}#{fingerprint:08x}");
+        if identity.len() > MAX_IDENTITY_BYTES {
+            return Err(InboxError::IdTooLong { bytes: identity.len(), limit: MAX_IDENTITY_BYTES });
         }
-        Ok(())
+        let stored = stored_key(group, message, &identity, time_and_counter(id));
+        let own = InboxRowKey { name: id.to_string(), stored, is_unique: true };
+        let business =
+            |name: String| InboxRowKey { stored: stored_key(group, message, &name, None), name, is_unique: false };
+        let (key, earlier) = match key.business_key(message)? {
+            Some(name) if name != identity => (business(name), Some(own)),
+            // The consumer may have used the business key before.
+            _ => (own, DedupeKey::Business.business_key(message).ok().flatten().map(business)),
+        };
+        if key.name.is_empty() {
+            return Err(InboxError::NoKey);
+        }
+        let earlier = earlier.filter(|other| other.stored != key.stored && !other.name.is_empty());
+        Ok(Self {
+            subscription: SubscriptionId::of(group, &message.topic),
+            born: horizon::born(message),
+            key,
+            identity,
+            earlier,
+        })
     }
 
-    /// Returns the values of the message's inbox row, without the times.
-    pub(super) fn row(&self) -> [SqlValue<'_>; 6] {
-        self.row_under(&self.key)
+    pub(super) fn row(&self) -> InboxInsert<'_> {
+        InboxInsert { earlier_key: self.earlier.as_ref().map(|key| &*key.stored), ..self.row_under(&self.key) }
     }
 
-    /// Returns the values of a row under the message's own id. An operator may have a message handled although another one
+    /// Returns a row under the message's own id. An operator may have a message handled although another one
     /// has its key, and then this row is written. `None`: the message has no id of its own.
-    pub(super) fn own_row(&self) -> Option<[SqlValue<'_>; 6]> {
+    pub(super) fn own_row(&self) -> Option<InboxInsert<'_>> {
         self.keys().find(|key| key.is_unique).map(|key| self.row_under(key))
     }
 
-    fn row_under<'v>(&'v self, key: &'v InboxRowKey) -> [SqlValue<'v>; 6] {
-        let texts = [&self.group, &self.topic, &self.tag, &key.stored, &self.message_id];
-        let [group, topic, tag, key, message_id] = texts.map(|text| SqlValue::Bytes(text.as_bytes()));
-        [group, topic, tag, key, message_id, SqlValue::Number(self.fingerprint)]
+    fn row_under<'r>(&'r self, key: &'r InboxRowKey) -> InboxInsert<'r> {
+        let message_id = (!key.is_unique).then_some(self.identity.as_bytes());
+        InboxInsert {
+            subscription: self.subscription,
+            born: self.born,
+            key: &key.stored,
+            message_id,
+            earlier_key: None,
+        }
     }
 
     fn keys(&self) -> impl Iterator<Item = &InboxRowKey> {
@@ -187,55 +188,26 @@ impl InboxLookupKeys {
         self.key.name.clone()
     }
 
-    /// Says whether a row of the message may be under another key.
-    pub(super) fn has_earlier(&self) -> bool {
-        self.earlier.is_some()
-    }
-
-    /// Returns the other key that a row of the message may have. It is empty if there is none, and no row has an empty key.
-    pub(super) fn earlier_key(&self) -> SqlValue<'_> {
-        SqlValue::Bytes(self.earlier.as_ref().map_or("", |key| key.stored.as_str()).as_bytes())
-    }
-
-    /// Returns the primary key of a row under the other key, if the message has one.
-    pub(super) fn earlier_primary_key(&self) -> Option<[&str; 4]> {
-        Some([&self.group, &self.topic, &self.tag, &self.earlier.as_ref()?.stored].map(String::as_str))
-    }
-
-    /// Returns what sorts the rows of one group and topic.
-    pub(super) fn lock_order(&self) -> (&str, &str) {
-        (&self.tag, &self.key.stored)
-    }
-
-    /// Returns the values that find all rows which may belong to the message.
-    pub(super) fn lookup_values(&self) -> [SqlValue<'_>; 5] {
-        let [group, topic, tag, key, ..] = self.row();
-        let earlier = self.earlier.as_ref().map_or(key, |key| SqlValue::Bytes(key.stored.as_bytes()));
-        [group, topic, tag, key, earlier]
-    }
-
-    /// Decides from the rows found by [`InboxLookupKeys::lookup_values`]. `is_written`: this delivery has just written
-    /// the row under its key.
-    pub(super) fn find_match(&self, rows: &[RowColumns<2, 3>], is_written: bool) -> Option<InboxMatch> {
+    /// Decides from the rows that have the message's keys. `is_written`: this delivery has just written the row under its key.
+    pub(super) fn find_match(&self, rows: &[InboxRow], is_written: bool) -> Option<InboxMatch> {
         let matches = rows.iter().filter_map(|row| self.match_row(row, is_written));
         matches.reduce(|one, other| if matches!(one, InboxMatch::SameMessage { .. }) { one } else { other })
     }
 
-    fn match_row(&self, row: &RowColumns<2, 3>, is_written: bool) -> Option<InboxMatch> {
-        let [stored_key, id] = &row.bytes;
-        let [fingerprint, created_ms, born_ms] = row.numbers;
-        let row_key = self.keys().find(|key| key.stored.as_bytes() == stored_key.as_slice())?;
+    fn match_row(&self, found: &InboxRow, is_written: bool) -> Option<InboxMatch> {
+        let row_key = self.keys().find(|key| key.stored == found.key)?;
         let is_its_key = *row_key == self.key;
-        let has_its_id = self.message_id.as_bytes() == id.as_slice();
+        let writer = String::from_utf8_lossy(found.message_id.as_deref().unwrap_or_default());
         let key = row_key.name.clone();
-        let at = UnixMillis(created_ms);
-        let row = MatchedRow { stored_key: row_key.stored.clone(), born: UnixMillis(born_ms) };
+        let at = found.created;
+        let row = MatchedRow { stored_key: found.key.clone(), born: found.born };
         if is_its_key && is_written {
             None
-        } else if row_key.is_unique || (has_its_id && fingerprint == self.fingerprint) {
+        } else if row_key.is_unique || writer == self.identity {
             Some(InboxMatch::SameMessage { key, at, row })
         } else {
-            is_its_key.then(|| InboxMatch::OtherMessage { key, at, by: String::from_utf8_lossy(id).into_owned(), row })
+            let by = writer.rsplit_once('#').unwrap_or_default().0.to_owned();
+            is_its_key.then_some(InboxMatch::OtherMessage { key, at, by, row })
         }
     }
 }

@@ -1,28 +1,24 @@
 //! The inbox: one row per message whose effect is in this database, written in the transaction of the effect. Knows no
 //! broker and no handler.
 
-use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, future::Future, marker::PhantomData, pin::Pin, sync::Arc, time::Duration};
 
 use mq_client::{InboxStatus, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 
 use super::{
-    horizon::InboxCleaner,
+    horizon::{DEFAULT_DELETE_DELAY, DEFAULT_RETENTION, InboxCleaner, stored_retention},
     identity::{DedupeKey, InboxLookupKeys, InboxMatch},
-    retention,
     shard::{InboxShard, ShardRouter},
 };
-use crate::database::{
-    Database, DatabaseError, IsolationLevel, MaintenancePool, ReplicationMonitor, SdkPool, SqlTransactionPurpose,
-    TransactionPool,
-};
+use crate::database::{Database, DatabaseError, IsolationLevel, SdkPool, SqlTransactionPurpose};
+use crate::metrics::TxnCounters;
 use crate::producer::TxnProducer;
 use crate::schema;
+use crate::tables::inbox::{self, GroupId};
 
-pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-pub(super) const DEFAULT_DELETE_DELAY: Duration = Duration::from_secs(60);
 /// How long the clean-up waits for a lock.
-pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const CLEANUP_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long [`InboxReader::lookup`] waits for a lock.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -51,21 +47,21 @@ pub enum InboxError {
     /// The message is older than what the inbox remembers, so it may have had its effect already.
     #[error(
         "the message is older than the inbox's horizon (born_ms {}, horizon_ms {}), so it may have had its effect: to handle \
-         it anyway, set allow_until_ms in checkback_inbox_horizon",
+         it anyway, set allow_until_ms in checkback_inbox_horizon for the subscription_id {subscription_id}",
         .born.0, .horizon.0
     )]
     TooOld {
-        /// When the message was sent.
+        /// The key of the group and topic in `checkback_inbox_horizon`.
+        subscription_id: i64,
+        /// When the message was sent, plus its delay.
         born: UnixMillis,
         /// The rows of messages that were sent before this time may have been deleted.
         horizon: UnixMillis,
     },
-    /// A part of the inbox row does not fit into the table's index.
-    #[error("the message's {part} takes {bytes} bytes, the limit is {limit}")]
-    TooLong {
-        /// The part: `group`, `topic`, `tag`, `key` or `unique key`.
-        part: &'static str,
-        /// Its length.
+    /// The message's id does not fit into an inbox row.
+    #[error("the message's id and fingerprint take {bytes} bytes, the limit is {limit}")]
+    IdTooLong {
+        /// Their length.
         bytes: usize,
         /// The largest length, in bytes.
         limit: usize,
@@ -90,33 +86,28 @@ impl fmt::Debug for EffectDescriber {
 /// Remembers in `D` which messages have had their effect there.
 #[derive(Clone, Debug)]
 pub struct Inbox<D: Database> {
-    pub(super) shards: Vec<InboxShard<D>>,
+    pub(super) shards: Vec<InboxShard>,
     pub(super) router: ShardRouter,
     key: DedupeKey,
     retention: Duration,
     delete_delay: Duration,
     describe: Option<EffectDescriber>,
+    database: PhantomData<D>,
 }
 
 impl<D: Database> Inbox<D> {
     /// Makes an inbox in this database. It recognises messages by [`DedupeKey::Message`] and remembers them for seven days.
     /// It does not connect yet.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime, which its pool needs.
     pub fn new(database: D) -> Self {
         Self::with_shards([database])
     }
 
     /// Makes an inbox in each of these databases. [`Inbox::shard_by`] chooses one for each message.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime, which its pools need.
     pub fn with_shards(databases: impl IntoIterator<Item = D>) -> Self {
         Self::from_shards(databases.into_iter().map(|database| InboxShard::new(&database)).collect())
     }
 
-    fn from_shards(shards: Vec<InboxShard<D>>) -> Self {
+    fn from_shards(shards: Vec<InboxShard>) -> Self {
         Self {
             shards,
             router: ShardRouter(None),
@@ -124,6 +115,7 @@ impl<D: Database> Inbox<D> {
             retention: DEFAULT_RETENTION,
             delete_delay: DEFAULT_DELETE_DELAY,
             describe: None,
+            database: PhantomData,
         }
     }
 
@@ -155,7 +147,7 @@ impl<D: Database> Inbox<D> {
     #[must_use]
     pub fn isolation(mut self, level: IsolationLevel) -> Self {
         for pool in self.shards.iter_mut().filter_map(|shard| shard.pool.as_mut()) {
-            *pool = TransactionPool::new(pool.database().with_isolation(level));
+            pool.isolation = Some(level);
         }
         self
     }
@@ -169,8 +161,8 @@ impl<D: Database> Inbox<D> {
         self
     }
 
-    /// Sets how long the inbox remembers a message at least. Use more than twice the broker's `fileReservedTime`, and more than
-    /// twice the longest delay of a message. Less than a day counts as a day. A message that the inbox may have forgotten is
+    /// Sets how long the inbox remembers a message at least. Use more than twice the broker's `fileReservedTime`. A delay from
+    /// the commit does not count as age. Less than a day counts as a day. A message that the inbox may have forgotten is
     /// [rejected](InboxError::TooOld).
     #[must_use]
     pub fn retention(mut self, retention: Duration) -> Self {
@@ -217,61 +209,41 @@ impl<D: Database> Inbox<D> {
             return Err(DatabaseError::InvalidShards(self.shards.len()));
         }
         for shard in &self.shards {
-            shard.set_up().await?;
-            schema::prepare(shard.database()?).await?;
+            Box::pin(schema::prepare(shard.pool()?)).await?;
         }
         Ok(())
-    }
-
-    /// Says whether all migrations have run in the first shard's database. It runs none.
-    pub(crate) async fn is_migrated(&self) -> Result<bool, DatabaseError> {
-        self.shards[0].set_up().await?;
-        let pool = MaintenancePool::new(self.database()?, 1, schema::LOCK_TIMEOUT);
-        let is_current = schema::is_current(&pool).await;
-        pool.close().await;
-        is_current
     }
 
     /// Prepares the tables, and stores the group's retention.
     pub(super) async fn prepare_group(&self, group: &str) -> Result<(), DatabaseError> {
         self.prepare().await?;
-        for pool in self.maintenance_pools(schema::LOCK_TIMEOUT)? {
-            let stored = Box::pin(retention::store(&pool, group, self.retention)).await;
-            pool.close().await;
-            stored?;
+        for pool in self.pools(schema::LOCK_TIMEOUT)? {
+            // A usual start writes nothing, so it waits for no lock and no standby.
+            if stored_retention(&pool, GroupId::of(group)).await? != self.retention {
+                inbox::set_retention(&mut pool.writer(), group, self.retention).await?;
+            }
         }
         Ok(())
     }
 
-    /// Returns the first shard's database. An inbox made by [`Inbox::new`] has no other.
-    pub(crate) fn database(&self) -> Result<&SdkPool<D>, DatabaseError> {
-        self.shards[0].database()
-    }
-
-    /// Makes a pool of one connection for each shard.
-    fn maintenance_pools(&self, lock_timeout: Duration) -> Result<Vec<MaintenancePool<D>>, DatabaseError> {
-        self.shards.iter().map(|shard| Ok(MaintenancePool::new(shard.database()?, 1, lock_timeout))).collect()
+    fn pools(&self, lock_timeout: Duration) -> Result<Vec<SdkPool>, DatabaseError> {
+        self.shards.iter().map(|shard| Ok(shard.pool()?.with_lock_timeout(lock_timeout))).collect()
     }
 
     pub(super) fn lookup_keys(&self, group: &str, message: &ReceivedMessage) -> Result<InboxLookupKeys, InboxError> {
         InboxLookupKeys::new(group, message, &self.key)
     }
 
-    /// Returns a handle that says whether a message had its effect. It uses a connection of its own. `mq explain` asks a
+    /// Returns a handle that says whether a message had its effect. It uses the reserved connections. `mq explain` asks a
     /// running consumer in this way.
     ///
     /// # Errors
     ///
     /// [`DatabaseError::Unsupported`] if a connection of sea-orm is of another kind than the enabled features. It does
     /// not connect yet, so it has no other errors.
-    pub fn reader(&self, group: impl Into<String>) -> Result<InboxReader<D>, DatabaseError> {
-        let mut pools = Vec::new();
-        for shard in &self.shards {
-            let pool = shard.pool.as_ref().ok_or(DatabaseError::Unsupported)?;
-            pools.push((MaintenancePool::new(pool.database(), 1, LOOKUP_TIMEOUT), pool.replication().clone()));
-        }
+    pub fn reader(&self, group: impl Into<String>) -> Result<InboxReader, DatabaseError> {
         Ok(InboxReader {
-            pools,
+            pools: self.pools(LOOKUP_TIMEOUT)?,
             router: self.router.clone(),
             key: self.key.clone(),
             group: group.into(),
@@ -279,23 +251,29 @@ impl<D: Database> Inbox<D> {
         })
     }
 
-    pub(super) fn cleaners(&self, group: &str) -> Result<Vec<InboxCleaner<D>>, DatabaseError> {
-        let pools = self.maintenance_pools(LOCK_TIMEOUT)?;
-        Ok(pools.into_iter().map(|pool| InboxCleaner::new(pool, group, self.retention, self.delete_delay)).collect())
+    pub(super) fn cleaners(&self, group: &str, counters: &TxnCounters) -> Result<Vec<InboxCleaner>, DatabaseError> {
+        let cleaner = |pool| InboxCleaner {
+            pool,
+            groups: vec![GroupId::of(group)],
+            retention: Some(self.retention),
+            delete_delay: self.delete_delay,
+            lag: counters.add_cleaner(),
+        };
+        Ok(self.pools(CLEANUP_LOCK_TIMEOUT)?.into_iter().map(cleaner).collect())
     }
 }
 
 /// Says whether messages had their effect. Made by [`Inbox::reader`].
 #[derive(Clone, Debug)]
-pub struct InboxReader<D> {
-    pools: Vec<(MaintenancePool<D>, ReplicationMonitor<D>)>,
+pub struct InboxReader {
+    pools: Vec<SdkPool>,
     router: ShardRouter,
     key: DedupeKey,
     group: String,
     describe: Option<EffectDescriber>,
 }
 
-impl<D: Database> InboxReader<D> {
+impl InboxReader {
     /// Says whether the effect of `message` is committed in the inbox's database.
     pub async fn lookup(&self, message: &ReceivedMessage) -> InboxStatus {
         let unknown = |error: InboxError| InboxStatus::Unknown { reason: error.to_string() };
@@ -312,12 +290,11 @@ impl<D: Database> InboxReader<D> {
 
     async fn row(&self, message: &ReceivedMessage) -> Result<InboxStatus, InboxError> {
         let identity = InboxLookupKeys::new(&self.group, message, &self.key)?;
-        let (pool, replication) =
-            &self.pools[self.router.route(message, self.pools.len()).ok_or(InboxError::NoShard)?];
+        let pool = &self.pools[self.router.route(message, self.pools.len()).ok_or(InboxError::NoShard)?];
         let mut tx = pool.begin(SqlTransactionPurpose::Read).await?;
-        let barrier = replication.barrier(&mut tx, Duration::ZERO).await?;
-        let rows = D::rows(&mut tx, pool.dialect().select_inbox, &identity.lookup_values()).await?;
-        D::rollback(tx).await?;
+        let barrier = pool.fresh_barrier(&mut tx).await?;
+        let rows = inbox::select(&mut tx, identity.row()).await?;
+        tx.rollback().await?;
         barrier.confirm().await?;
         Ok(match identity.find_match(&rows, false) {
             Some(InboxMatch::SameMessage { key, at, .. }) => InboxStatus::Done { key, at, effect: None },

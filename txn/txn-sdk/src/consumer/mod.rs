@@ -13,7 +13,6 @@ mod identity;
 mod inbox;
 mod mode;
 mod registry;
-mod retention;
 mod run;
 mod shard;
 mod subscription;
@@ -29,10 +28,10 @@ pub use at_least_once::AtLeastOnce;
 use availability::ShardAvailability;
 use handlers::{BoxedHandler, HandlerError};
 pub use handlers::{HandlerResult, Msg, RawBody};
+pub(crate) use horizon::InboxCleaner;
 pub use identity::DedupeKey;
 pub use inbox::{Inbox, InboxError, InboxReader};
 pub use mode::DeliveryMode;
-pub(crate) use retention::AllGroupsCleaner;
 pub use run::ConsumeError;
 pub use subscription::Subscription;
 use subscription::SubscriptionTable;
@@ -163,7 +162,7 @@ impl ConsumerCounters {
     }
 
     /// Returns `consumer_handled_total`, `inbox_duplicate_total`, `inbox_key_taken_total`, `inbox_too_old_total`,
-    /// `consumer_failed_total`, `consumer_postponed_total` and the gauge `consumer_stuck_keys`.
+    /// `consumer_failed_total`, `consumer_postponed_total` and the gauges `consumer_stuck_keys` and `inbox_oldest_due_row_seconds`.
     #[must_use]
     pub fn samples(&self) -> Vec<MetricSample> {
         self.counters.consumer_samples()
@@ -206,6 +205,9 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
 
     /// Sets how many handler calls run at the same time. Each call gets one message or one batch. The default is 20. A
     /// message from `mq admin message repeat` does not count towards this limit.
+    ///
+    /// With an inbox, each call takes a connection from your pool. All handlers together leave one of its connections free,
+    /// unless it has only one.
     pub fn concurrency(mut self, calls: usize) -> Self {
         self.options.concurrency = calls.max(1);
         self

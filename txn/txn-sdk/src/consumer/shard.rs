@@ -3,48 +3,33 @@
 use std::{fmt, sync::Arc};
 
 use mq_client::ReceivedMessage;
-use tokio::sync::OnceCell;
 
-use crate::database::{
-    Database, DatabaseError, SdkPool, SdkPoolSize, SqlCommitError, TransactionPool, UserTransaction,
-};
+use crate::database::{Database, DatabaseError, SdkPool, UserTransaction};
 use crate::producer::{ProducerState, TxnProducer};
 
 #[derive(Clone, Debug)]
-pub(super) struct InboxShard<D: Database> {
+pub(super) struct InboxShard {
     /// `None`: the database is not supported.
-    pub(super) pool: Option<TransactionPool<D>>,
-    /// Set once [`SdkPool::set_up`] has succeeded. Its probe of a pooler opens many connections, so it runs only once.
-    is_set_up: Arc<OnceCell<()>>,
+    pub(super) pool: Option<SdkPool>,
     /// The producer that sends what handlers publish. It lives as long as the consumer.
     pub(super) producer: Option<Arc<ProducerState>>,
 }
 
-impl<D: Database> InboxShard<D> {
-    pub(super) fn new(database: &D) -> Self {
-        Self { pool: SdkPool::new(database).ok().map(TransactionPool::new), is_set_up: Arc::default(), producer: None }
+impl InboxShard {
+    pub(super) fn new(database: &impl Database) -> Self {
+        Self { pool: SdkPool::new(database).ok(), producer: None }
     }
 
-    pub(super) fn for_producer(producer: &TxnProducer<D>) -> Self {
-        Self {
-            pool: Some(TransactionPool::new(producer.database().sibling(SdkPoolSize::Same))),
-            is_set_up: Arc::new(OnceCell::new_with(Some(()))),
-            producer: Some(producer.shared().clone()),
-        }
+    pub(super) fn for_producer(producer: &TxnProducer<impl Database>) -> Self {
+        Self { pool: Some(producer.pool().clone()), producer: Some(producer.shared().clone()) }
     }
 
-    pub(super) async fn set_up(&self) -> Result<(), DatabaseError> {
-        self.is_set_up.get_or_try_init(|| async { self.database()?.set_up().await }).await?;
-        Ok(())
+    pub(super) fn pool(&self) -> Result<&SdkPool, DatabaseError> {
+        self.pool.as_ref().ok_or(DatabaseError::Unsupported)
     }
 
-    pub(super) fn database(&self) -> Result<&SdkPool<D>, DatabaseError> {
-        self.pool.as_ref().map(TransactionPool::database).ok_or(DatabaseError::Unsupported)
-    }
-
-    pub(super) async fn begin(&self) -> Result<UserTransaction<D>, DatabaseError> {
-        let pool = self.pool.as_ref().ok_or(DatabaseError::Unsupported)?;
-        Box::pin(pool.begin(&[])).await.map_err(SqlCommitError::into_error)
+    pub(super) async fn begin(&self) -> Result<UserTransaction, DatabaseError> {
+        UserTransaction::begin_for_handler(self.pool()?).await
     }
 }
 

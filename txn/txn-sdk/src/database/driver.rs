@@ -1,24 +1,25 @@
-//! One type for the connections of all drivers of sqlx, so that the layers above are compiled once. Knows no pool of the SDK.
+//! One type for the pools, connections and rows of all drivers of sqlx, so that the layers above are compiled once.
 
-use std::time::Duration;
+use std::{any::Any, time::Duration};
 
-use futures_util::{TryStreamExt, future::BoxFuture};
-use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Either, Executor, Pool, Row};
+use futures_util::{TryFutureExt, TryStreamExt, future::BoxFuture};
+use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Either, Executor, Pool, Row, SqlSafeStr, pool::PoolConnection};
 use sqlx_core::transaction::TransactionManager;
 
-use super::{DatabaseError, Dialect, SqlValue};
+use super::{
+    Database, DatabaseAdapter, DatabaseError, Engine, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, query::SqlValue,
+};
 
-/// Defines an enum with one variant for each enabled driver.
+/// Defines an enum with a variant `$generic<Driver>` for each enabled driver.
 macro_rules! driver_enum {
-    ($(#[$attribute:meta])* $visibility:vis $name:ident { $sqlite:ty, $mysql:ty, $postgres:ty }) => {
-        $(#[$attribute])*
+    ($visibility:vis $name:ident, $generic:ident) => {
         $visibility enum $name {
             #[cfg(feature = "sqlite")]
-            Sqlite($sqlite),
+            Sqlite($generic<sqlx::Sqlite>),
             #[cfg(feature = "mysql")]
-            MySql($mysql),
+            MySql($generic<sqlx::MySql>),
             #[cfg(feature = "postgres")]
-            Postgres($postgres),
+            Postgres($generic<sqlx::Postgres>),
         }
     };
 }
@@ -38,107 +39,127 @@ macro_rules! with_driver {
 }
 pub(super) use with_driver;
 
-driver_enum! {
-    /// The user's pool. The SDK reads its options, and takes none of its connections.
-    #[derive(Clone, Debug)]
-    pub DriverPool { sqlx::SqlitePool, sqlx::MySqlPool, sqlx::PgPool }
+type RowOf<DB> = <DB as sqlx::Database>::Row;
+driver_enum!(pub DriverPool, Pool);
+driver_enum!(pub(super) DriverConnection, PoolConnection);
+driver_enum!(pub(crate) DriverRow, RowOf);
+
+/// The options of the user's pool.
+pub(super) struct PoolLimits {
+    pub(super) connections: usize,
+    pub(super) acquire_timeout: Duration,
+    pub(super) max_lifetime: Duration,
 }
-driver_enum! { pub(super) DriverConnection { sqlx::SqliteConnection, sqlx::MySqlConnection, sqlx::PgConnection } }
-driver_enum! { pub(super) DriverRow { sqlx::sqlite::SqliteRow, sqlx::mysql::MySqlRow, sqlx::postgres::PgRow } }
 
 impl DriverPool {
-    pub(super) fn dialect(&self) -> &'static Dialect {
+    pub(super) fn engine(&self) -> Engine {
         match self {
             #[cfg(feature = "sqlite")]
-            Self::Sqlite(_) => &super::sqlite::SQLITE,
+            Self::Sqlite(_) => Engine::Sqlite,
             #[cfg(feature = "mysql")]
-            Self::MySql(_) => &super::mysql::MYSQL,
+            Self::MySql(_) => Engine::MySql,
             #[cfg(feature = "postgres")]
-            Self::Postgres(_) => &super::postgres::POSTGRES,
+            Self::Postgres(_) => Engine::Postgres,
         }
     }
 
-    /// Runs the start-up steps that cannot be in a transaction: switches SQLite to WAL, or checks MySQL's storage engine
-    /// or PostgreSQL's pooler.
-    pub(super) async fn set_up(&self) -> Result<(), DatabaseError> {
-        match self {
-            #[cfg(feature = "sqlite")]
-            Self::Sqlite(pool) => super::sqlite::switch_to_wal(pool).await,
-            #[cfg(feature = "mysql")]
-            Self::MySql(pool) => {
-                super::mysql::require_innodb(connect(pool, (*pool.connect_options()).clone()).await?).await
-            }
-            #[cfg(feature = "postgres")]
-            Self::Postgres(pool) => super::pooler::require_safe(pool).await,
-        }
+    /// Returns a number that only the clones of this pool have, as long as one of them lives.
+    pub(super) fn identity(&self) -> usize {
+        with_driver!(self, Self(pool) => std::ptr::from_ref(pool.options()).addr())
     }
 
-    /// Opens a connection with the pool's present options, its retries and its `after_connect`.
-    #[cfg_attr(not(feature = "sqlite"), allow(unused_variables, reason = "servers set it in each transaction"))]
-    pub(super) fn connect(&self, lock_timeout: Option<Duration>) -> BoxFuture<'_, sqlx::Result<DriverConnection>> {
-        match self {
-            #[cfg(feature = "sqlite")]
-            Self::Sqlite(pool) => Box::pin(connect(pool, super::sqlite::connect_options(pool, lock_timeout))),
-            #[cfg(feature = "mysql")]
-            Self::MySql(pool) => Box::pin(connect(pool, (*pool.connect_options()).clone())),
-            #[cfg(feature = "postgres")]
-            Self::Postgres(pool) => Box::pin(connect(pool, (*pool.connect_options()).clone())),
-        }
+    pub(super) fn limits(&self) -> PoolLimits {
+        with_driver!(self, Self(pool) => PoolLimits {
+            connections: pool.options().get_max_connections() as usize,
+            acquire_timeout: pool.options().get_acquire_timeout(),
+            max_lifetime: pool.options().get_max_lifetime().unwrap_or(Duration::MAX),
+        })
+    }
+
+    pub(super) fn has_idle(&self) -> bool {
+        with_driver!(self, Self(pool) => pool.num_idle() > 0)
+    }
+
+    pub(super) fn acquire(&self) -> BoxFuture<'_, sqlx::Result<DriverConnection>> {
+        with_driver!(self, Self(pool) => Box::pin(pool.acquire().ok_into()))
+    }
+
+    pub(super) fn close_idle(&self) {
+        with_driver!(self, Self(pool) => {
+            (0..pool.size()).map_while(|_| pool.try_acquire()).for_each(|mut idle| idle.close_on_drop());
+        });
+    }
+
+    /// Opens a connection outside of the pool, with the pool's present options, its retries and its `after_connect`.
+    pub(super) fn connect(&self) -> BoxFuture<'_, sqlx::Result<DriverConnection>> {
+        with_driver!(self, Self(pool) => {
+            let single = pool.options().clone().min_connections(0).max_connections(1).idle_timeout(None).max_lifetime(None);
+            Box::pin(single.connect_lazy_with((*pool.connect_options()).clone()).acquire().ok_into())
+        })
     }
 
     /// Opens a connection for looking up other sessions, without retries. It skips the pool's `after_connect`, because
     /// a SET ROLE in that hook could hide those sessions.
-    pub(super) fn connect_once(&self) -> BoxFuture<'_, sqlx::Result<DriverConnection>> {
-        with_driver!(self, Self(pool) => Box::pin(async move { Ok(pool.connect_options().connect().await?.into()) }))
+    pub(super) fn connect_once(&self) -> BoxFuture<'_, sqlx::Result<Box<dyn SqlxConnection>>> {
+        with_driver!(self, Self(pool) => Box::pin(async move {
+            Ok(Box::new(pool.connect_options().connect().await?) as Box<dyn SqlxConnection>)
+        }))
     }
 }
 
-async fn connect<DB: sqlx::Database, C: From<DB::Connection>>(
-    pool: &Pool<DB>,
-    options: <DB::Connection as Connection>::Options,
-) -> sqlx::Result<C> {
-    let single = pool.options().clone().min_connections(0).max_connections(1).idle_timeout(None).max_lifetime(None);
-    Ok(single.connect_lazy_with(options).acquire().await?.detach().into())
-}
-
-/// What goes to the database in one round trip.
-pub enum SqlRequest<'r> {
-    /// Statements without bound parameters. Every database stops at the first one that fails.
-    Script(String),
-    /// One statement, which the driver keeps prepared.
-    Statement(&'r str, &'r [SqlValue<'r>]),
-}
-
-#[derive(Default)]
-pub struct SqlOutput {
-    /// How many statements completed. The count reveals a script that was cut short, because a driver may mistake a
-    /// closed connection for the end of the results.
-    pub(super) statements: usize,
-    pub(crate) rows_affected: u64,
-    pub(super) rows: Vec<DriverRow>,
-}
-
-/// A connection of any driver. The last four methods use the driver's own count of transactions and savepoints.
-#[cfg_attr(not(feature = "sea-orm"), allow(dead_code, reason = "users of sqlx end their savepoints themselves"))]
-pub(super) trait SqlxConnection: Send {
-    fn run<'c>(&'c mut self, request: SqlRequest<'c>) -> BoxFuture<'c, sqlx::Result<SqlOutput>>;
+/// A connection of any driver. The driver counts its transactions and savepoints, so the user's nested ones become savepoints.
+pub(super) trait SqlxConnection: Any + Send {
+    fn send<'c>(&'c mut self, request: SqlRequest<'c>) -> BoxFuture<'c, sqlx::Result<SqlOutput>>;
     fn depth(&self) -> usize;
-    fn begin_nested(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
-    fn commit_nested(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
-    /// Queues a rollback of the innermost savepoint. The driver runs it before the next statement.
-    fn queue_nested_rollback(&mut self);
+    /// Begins a transaction with a script, or a savepoint without one.
+    fn begin_level(&mut self, script: Option<String>) -> BoxFuture<'_, sqlx::Result<()>>;
+    fn commit_level(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
+    /// Queues a rollback of the innermost level. The driver runs it before the next statement.
+    fn queue_rollback(&mut self);
+    fn disconnect(self: Box<Self>) -> BoxFuture<'static, sqlx::Result<()>>;
+
+    /// Waits until a queued rollback has run. It sends no ping, because on MySQL the next statement would read the response to
+    /// a cancelled ping as its own.
+    fn finish_queued(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
+        Box::pin(self.send(SqlRequest::Script("SELECT 1".to_owned())).map_ok(drop))
+    }
 }
 
-macro_rules! sqlx_connection {
+macro_rules! sqlx_driver {
     ($driver:ident, $connection:ident) => {
-        impl From<sqlx::$connection> for DriverConnection {
-            fn from(connection: sqlx::$connection) -> Self {
+        impl Database for Pool<sqlx::$driver> {
+            type Connection = sqlx::$connection;
+            type Handle<'t> = &'t mut sqlx::$connection;
+        }
+
+        impl DatabaseAdapter for Pool<sqlx::$driver> {
+            fn driver_pool(&self) -> Option<DriverPool> {
+                Some(DriverPool::$driver(self.clone()))
+            }
+        }
+
+        impl SqlExecutor for &mut sqlx::$connection {
+            fn engine(&self) -> Engine {
+                Engine::$driver
+            }
+
+            fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
+                Box::pin(self.send(request).err_into())
+            }
+
+            fn has_begun(&self) -> bool {
+                self.is_in_transaction()
+            }
+        }
+
+        impl From<PoolConnection<sqlx::$driver>> for DriverConnection {
+            fn from(connection: PoolConnection<sqlx::$driver>) -> Self {
                 Self::$driver(connection)
             }
         }
 
         impl SqlxConnection for sqlx::$connection {
-            fn run<'c>(&'c mut self, request: SqlRequest<'c>) -> BoxFuture<'c, sqlx::Result<SqlOutput>> {
+            fn send<'c>(&'c mut self, request: SqlRequest<'c>) -> BoxFuture<'c, sqlx::Result<SqlOutput>> {
                 let mut results = match request {
                     SqlRequest::Script(sql) => self.fetch_many(sqlx::raw_sql(AssertSqlSafe(sql))),
                     SqlRequest::Statement(sql, values) => {
@@ -158,7 +179,7 @@ macro_rules! sqlx_connection {
                                 output.statements += 1;
                                 output.rows_affected += completed.rows_affected();
                             }
-                            Either::Right(row) => output.rows.push(DriverRow::$driver(row)),
+                            Either::Right(row) => output.rows.push(SqlRow::Sqlx(DriverRow::$driver(row))),
                         }
                     }
                     Ok(output)
@@ -169,62 +190,77 @@ macro_rules! sqlx_connection {
                 <sqlx::$driver as sqlx::Database>::TransactionManager::get_transaction_depth(self)
             }
 
-            fn begin_nested(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
-                Box::pin(<sqlx::$driver as sqlx::Database>::TransactionManager::begin(self, None))
+            fn begin_level(&mut self, script: Option<String>) -> BoxFuture<'_, sqlx::Result<()>> {
+                let script = script.map(|sql| AssertSqlSafe(sql).into_sql_str());
+                Box::pin(<sqlx::$driver as sqlx::Database>::TransactionManager::begin(self, script))
             }
 
-            fn commit_nested(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
+            fn commit_level(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
                 Box::pin(<sqlx::$driver as sqlx::Database>::TransactionManager::commit(self))
             }
 
-            fn queue_nested_rollback(&mut self) {
+            fn queue_rollback(&mut self) {
                 <sqlx::$driver as sqlx::Database>::TransactionManager::start_rollback(self);
+            }
+
+            fn disconnect(self: Box<Self>) -> BoxFuture<'static, sqlx::Result<()>> {
+                Box::pin(self.close())
             }
         }
     };
 }
 
 #[cfg(feature = "sqlite")]
-sqlx_connection!(Sqlite, SqliteConnection);
+sqlx_driver!(Sqlite, SqliteConnection);
 #[cfg(feature = "mysql")]
-sqlx_connection!(MySql, MySqlConnection);
+sqlx_driver!(MySql, MySqlConnection);
 #[cfg(feature = "postgres")]
-sqlx_connection!(Postgres, PgConnection);
+sqlx_driver!(Postgres, PgConnection);
 
 impl DriverConnection {
     pub(super) fn as_dyn(&mut self) -> &mut dyn SqlxConnection {
-        with_driver!(self, Self(connection) => connection)
+        with_driver!(self, Self(connection) => &mut **connection)
     }
 
-    /// Waits until a queued rollback has run. Only SQLite uses a ping for this: on MySQL, the next statement would read
-    /// the response to a cancelled ping as its own.
-    pub(super) fn flush(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
+    /// Closes the connection in the background, so that the server does not log it as aborted.
+    pub(super) fn close(mut self) {
+        with_driver!(&mut self, Self(connection) => connection.close_on_drop());
+    }
+
+    /// Closes the socket at once. Unlike a drop, this returns nothing to the pool.
+    pub(super) fn abort(self) {
+        with_driver!(self, Self(connection) => drop(connection.detach()));
+    }
+}
+
+pub(crate) enum SqlRow {
+    Sqlx(DriverRow),
+    #[cfg(feature = "sea-orm")]
+    SeaOrm(sea_orm::QueryResult),
+}
+
+impl SqlRow {
+    /// Reads a number of MySQL, whose servers disagree on whether it is signed.
+    pub(super) fn session_id(&self, column: &str) -> Option<i64> {
         match self {
-            #[cfg(feature = "sqlite")]
-            Self::Sqlite(connection) => Box::pin(connection.ping()),
-            #[cfg(feature = "mysql")]
-            Self::MySql(connection) => Box::pin(connection.flush()),
-            #[cfg(feature = "postgres")]
-            Self::Postgres(connection) => Box::pin(connection.flush()),
+            Self::Sqlx(row) => with_driver!(row, DriverRow(row) => row.try_get_unchecked(column).ok()),
+            #[cfg(feature = "sea-orm")]
+            Self::SeaOrm(_) => None,
         }
     }
-
-    /// Closes the connection gracefully, so that the server does not log it as aborted. It waits for no response.
-    pub(super) fn close(self) -> BoxFuture<'static, sqlx::Result<()>> {
-        with_driver!(self, Self(connection) => Box::pin(connection.close()))
-    }
 }
 
-impl DriverRow {
-    pub(super) fn bytes(&self, column: usize) -> sqlx::Result<Vec<u8>> {
-        with_driver!(self, Self(row) => row.try_get(column))
-    }
-
-    pub(super) fn number(&self, column: usize) -> sqlx::Result<i64> {
-        with_driver!(self, Self(row) => row.try_get(column))
-    }
-
-    pub(super) fn nullable_number(&self, column: usize) -> sqlx::Result<Option<i64>> {
-        with_driver!(self, Self(row) => row.try_get(column))
-    }
+macro_rules! column_readers {
+    ($($name:ident: $value:ty),+) => {
+        impl SqlRow {
+            $(pub(crate) fn $name(&self, column: &str) -> Result<$value, DatabaseError> {
+                match self {
+                    Self::Sqlx(row) => Ok(with_driver!(row, DriverRow(row) => row.try_get(column))?),
+                    #[cfg(feature = "sea-orm")]
+                    Self::SeaOrm(row) => Ok(row.try_get_by(column)?),
+                }
+            })+
+        }
+    };
 }
+column_readers!(bytes: Vec<u8>, optional_bytes: Option<Vec<u8>>, number: i64, optional_number: Option<i64>, text: String);

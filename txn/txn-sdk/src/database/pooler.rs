@@ -14,7 +14,7 @@ use super::DatabaseError;
 const PROBING_CLIENTS: usize = 16;
 
 /// sqlx sends this setting when it connects. A pooler that shares sessions opens them without it.
-pub(super) const IS_POOLED: &str = "SELECT 1 FROM pg_settings WHERE name = 'extra_float_digits' AND source <> 'client'";
+const IS_POOLED: &str = "SELECT 1 FROM pg_settings WHERE name = 'extra_float_digits' AND source <> 'client'";
 
 /// Returns how often it has run in this session of the server.
 const COUNT_RUNS: &str = "

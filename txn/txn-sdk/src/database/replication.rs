@@ -9,7 +9,7 @@
 //! failover, two connections to one address may lead to different servers.
 //!
 //! The barrier reads the server's replication status instead of waiting in a commit of its own. So it holds no connection
-//! while a standby is away, and there is no wait that could be cancelled. The monitor opens connections for that only while
+//! while a standby is away, and there is no wait that could be cancelled. It uses a reserved connection only while
 //! it knows of a standby, so a database without standbys depends on no further connection.
 
 use std::{sync::Arc, time::Duration};
@@ -18,21 +18,22 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Database, DatabaseError, SdkPool, SdkPoolSize, SqlCommitError, SqlRequest, SqlTransactionPurpose, commit,
-    require_durable, with_timeout,
+    DatabaseError, Engine, Query, SdkPool, SqlCommitError, SqlOutput, SqlTransaction, SqlTransactionPurpose,
+    engine::MYSQL_IS_WRITABLE, require_durable, with_timeout,
 };
 
-/// How long a connection relies on the status that it has read. No server loses commits without closing its connections, so
-/// this only limits how late a changed setting is noticed.
-pub(crate) const MAX_STATUS_AGE: Duration = Duration::from_secs(1);
+/// How long a server's status is reused. Each transaction reads the role and the name of its own server, so this only limits
+/// how late a changed setting is noticed.
+const MAX_STATUS_AGE: Duration = Duration::from_secs(1);
 /// How long a connected standby may take to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the connections are replaced while the standby is away. It may have been promoted, and have the address now.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest and the longest interval between two queries while a standby catches up. The interval doubles each time.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(200));
-/// One query runs at a time. The second connection replaces one that does not respond.
-const POOL: SdkPoolSize = SdkPoolSize::Fixed { connections: 2, lock_timeout: Duration::ZERO };
+
+/// A primary cannot become a standby without a restart, so its start time identifies it.
+pub(crate) const POSTGRES_EPOCH: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
 
 /// Identifies a primary with synchronous standbys. Positions in its log are comparable only within an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,92 +52,130 @@ struct StandbyStatus {
 /// The result of one query. `Ok(None)`: the database has no synchronous standby.
 type StandbyQueryResult = Result<Option<StandbyStatus>, Arc<DatabaseError>>;
 
-/// Reads the replication status of one database. Clones share their queries.
-#[derive(Clone, Debug)]
-pub(crate) struct ReplicationMonitor<D> {
-    database: SdkPool<D>,
-    /// The last sample, and when its query began.
-    latest: Arc<Mutex<Option<(Instant, StandbyQueryResult)>>>,
-    /// Held during a query. It is separate from `latest`, so that a transaction with a recent sample waits for no query.
-    query_lock: Arc<tokio::sync::Mutex<()>>,
+/// A server that was recently found to be a primary.
+#[derive(Clone)]
+pub(super) struct ServerSample {
+    at: Instant,
+    name: String,
+    /// `None`: it has no synchronous standby.
+    epoch: Option<PrimaryEpoch>,
+}
+
+/// What is known about the servers behind one pool.
+#[derive(Default)]
+pub(super) struct ReplicationState {
+    /// The newest is at the end.
+    servers: Mutex<Vec<ServerSample>>,
+    /// The last status, and when its query began.
+    latest: Mutex<Option<(Instant, StandbyQueryResult)>>,
+    /// Held during a query. It is separate from `latest`, so that a transaction with a recent status waits for no query.
+    query_lock: tokio::sync::Mutex<()>,
+}
+
+impl ReplicationState {
+    fn latest(&self) -> Option<(Instant, StandbyQueryResult)> {
+        self.latest.lock().clone()
+    }
+
+    fn find_recent(&self, is_wanted: impl Fn(&ServerSample) -> bool) -> Option<ServerSample> {
+        let mut servers = self.servers.lock();
+        servers.retain(|server| server.at.elapsed() < MAX_STATUS_AGE);
+        servers.iter().rfind(|server| is_wanted(server)).cloned()
+    }
 }
 
 /// Confirms that no failover can lose what one transaction wrote or read. It remembers the epoch of that transaction's
 /// server, because a promoted standby at the same address must not confirm what its old primary showed.
 #[must_use]
-pub(crate) struct ReplicationBarrier<D>(Option<(ReplicationMonitor<D>, PrimaryEpoch)>);
+pub(crate) struct ReplicationBarrier(Option<(SdkPool, PrimaryEpoch)>);
 
-impl<D: Database> ReplicationMonitor<D> {
-    pub(crate) fn new(database: &SdkPool<D>) -> Self {
-        Self { database: database.sibling(POOL), latest: Arc::default(), query_lock: Arc::default() }
-    }
-
+impl SdkPool {
     /// Fails with [`DatabaseError::StandbyUnavailable`] while a commit would wait for a known standby that is not connected.
     /// Call it before taking a connection. It sends no query unless a standby is known.
-    pub(crate) async fn require_available(&self) -> Result<(), DatabaseError> {
-        match self.latest() {
+    pub(crate) async fn require_standby(&self) -> Result<(), DatabaseError> {
+        match self.endpoint.replication.latest() {
             None | Some((_, Ok(None))) => Ok(()),
             Some((at, Ok(Some(status)))) if status.replicated.is_some() && at.elapsed() < MAX_STATUS_AGE => Ok(()),
             Some(_) => epoch_if_available(self.status_after(Instant::now()).await?).map(drop),
         }
     }
 
-    /// Returns the barrier for `tx`. It reads the server's status in `tx`, unless the same connection has read it within
-    /// `max_age`. Fails with [`DatabaseError::ReadOnly`] if the server is no primary, and with
+    /// Returns the barrier for `tx`. Fails with [`DatabaseError::ReadOnly`] if its server is no primary, and with
     /// [`DatabaseError::StandbyUnavailable`] while a commit would wait for a standby that is not connected.
-    pub(crate) async fn barrier(
+    pub(crate) async fn barrier(&self, tx: &mut SqlTransaction) -> Result<ReplicationBarrier, DatabaseError> {
+        let primary = tx.run_script(select_primary(self.engine())).await?;
+        self.barrier_for(tx, primary, None).await
+    }
+
+    /// Works like [`Self::barrier`], but relies on no earlier status.
+    pub(crate) async fn fresh_barrier(&self, tx: &mut SqlTransaction) -> Result<ReplicationBarrier, DatabaseError> {
+        Ok(self.barrier_in_epoch(self.read_epoch(tx).await?))
+    }
+
+    /// Works like [`Self::barrier`], for a transaction that has run [`select_primary`].
+    pub(super) async fn barrier_for(
         &self,
-        tx: &mut D::Tx,
-        max_age: Duration,
-    ) -> Result<ReplicationBarrier<D>, DatabaseError> {
-        if let Some((at, epoch)) = D::session(tx).last_epoch()
-            && at.elapsed() < max_age
-        {
-            return Ok(self.barrier_in_epoch(epoch));
-        }
-        let at = Instant::now();
-        let status = Box::pin(read_status::<D>(tx)).await?;
-        *self.latest.lock() = Some((at, Ok(status)));
-        let epoch = epoch_if_available(status)?;
-        D::session(tx).remember_epoch(at, epoch);
+        tx: &mut SqlTransaction,
+        primary: SqlOutput,
+        expected: Option<&ServerSample>,
+    ) -> Result<ReplicationBarrier, DatabaseError> {
+        let name = primary_name(tx, &primary)?;
+        let epoch = match expected {
+            Some(server) if server.name == name => server.epoch,
+            _ => self.sample(tx, name).await?.epoch,
+        };
         Ok(self.barrier_in_epoch(epoch))
     }
 
-    /// Reads the status in `tx` like [`Self::barrier`], but leaves a missing standby to [`Self::require_available`].
-    pub(crate) async fn refresh(&self, tx: &mut D::Tx) -> Result<(), DatabaseError> {
-        match self.barrier(tx, MAX_STATUS_AGE).await {
-            Ok(_) | Err(DatabaseError::StandbyUnavailable) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Returns the barrier for rows that a primary has returned together with its epoch. `None`: it has no synchronous standby.
-    pub(crate) fn barrier_in_epoch(&self, epoch: Option<PrimaryEpoch>) -> ReplicationBarrier<D> {
+    pub(crate) fn barrier_in_epoch(&self, epoch: Option<PrimaryEpoch>) -> ReplicationBarrier {
         ReplicationBarrier(epoch.map(|epoch| (self.clone(), epoch)))
     }
 
-    fn latest(&self) -> Option<(Instant, StandbyQueryResult)> {
-        self.latest.lock().clone()
+    /// Returns a recent sample of any server, or takes one in `tx`.
+    pub(super) async fn recent_server(&self, tx: &mut SqlTransaction) -> Result<ServerSample, DatabaseError> {
+        if let Some(server) = self.endpoint.replication.find_recent(|_| true) {
+            return Ok(server);
+        }
+        let name = require_primary(tx).await?;
+        self.sample(tx, name).await
+    }
+
+    async fn sample(&self, tx: &mut SqlTransaction, name: String) -> Result<ServerSample, DatabaseError> {
+        if let Some(server) = self.endpoint.replication.find_recent(|server| server.name == name) {
+            return Ok(server);
+        }
+        let server = ServerSample { at: Instant::now(), name, epoch: self.read_epoch(tx).await? };
+        self.endpoint.replication.servers.lock().push(server.clone());
+        Ok(server)
+    }
+
+    async fn read_epoch(&self, tx: &mut SqlTransaction) -> Result<Option<PrimaryEpoch>, DatabaseError> {
+        let at = Instant::now();
+        let status = read_status(tx).await?;
+        *self.endpoint.replication.latest.lock() = Some((at, Ok(status)));
+        epoch_if_available(status)
     }
 
     /// Returns the result of a query that began after `time`. All callers that wait for one query share the next one.
     async fn status_after(&self, time: Instant) -> Result<Option<StandbyStatus>, DatabaseError> {
-        let _querying = self.query_lock.lock().await;
-        let (at, sample) = match self.latest().filter(|(at, _)| *at > time) {
+        let state = &self.endpoint.replication;
+        let _querying = state.query_lock.lock().await;
+        let (at, sample) = match state.latest().filter(|(at, _)| *at > time) {
             Some(shared) => shared,
             None => {
                 let at = Instant::now();
-                (at, with_timeout(Box::pin(self.query())).await.map_err(Arc::new))
+                (at, with_timeout(Box::pin(self.query_status())).await.map_err(Arc::new))
             }
         };
-        *self.latest.lock() = Some((at, sample.clone()));
+        *state.latest.lock() = Some((at, sample.clone()));
         sample.map_err(DatabaseError::ReplicationStatus)
     }
 
-    async fn query(&self) -> Result<Option<StandbyStatus>, DatabaseError> {
-        let mut tx = self.database.begin_as(SqlTransactionPurpose::Read, &[]).await?;
-        let status = read_status::<D>(&mut tx).await?;
-        D::rollback(tx).await?;
+    async fn query_status(&self) -> Result<Option<StandbyStatus>, DatabaseError> {
+        let mut tx = self.begin(SqlTransactionPurpose::Read).await?;
+        let status = read_status(&mut tx).await?;
+        tx.commit().await?;
         Ok(status)
     }
 }
@@ -148,47 +187,112 @@ fn epoch_if_available(status: Option<StandbyStatus>) -> Result<Option<PrimaryEpo
     }
 }
 
-/// Fails with [`DatabaseError::ReadOnly`] unless `tx` runs on a primary.
-pub(crate) async fn require_primary<D: Database>(tx: &mut D::Tx) -> Result<(), DatabaseError> {
-    read_status::<D>(tx).await.map(drop)
-}
-
-async fn read_status<D: Database>(tx: &mut D::Tx) -> Result<Option<StandbyStatus>, DatabaseError> {
-    let Some(sql) = D::dialect_of(tx).replication else { return Ok(None) };
-    match D::row::<4>(tx, sql, &[]).await? {
-        None => Ok(None),
-        Some([Some(1), Some(epoch), Some(written), replicated]) => {
-            let session = D::session(tx);
-            if replicated.is_none() && session.opened.elapsed() > RECONNECT_INTERVAL {
-                session.discard_generation(&DatabaseError::StandbyUnavailable);
-            }
-            Ok(Some(StandbyStatus { epoch: PrimaryEpoch(epoch), written, replicated }))
+/// Selects a name that tells the server from the others, and no row unless it is a primary. It is much cheaper than the status.
+pub(super) fn select_primary(engine: Engine) -> String {
+    match engine {
+        Engine::Sqlite => "SELECT '' AS name".to_owned(),
+        Engine::MySql => {
+            format!(
+                "SELECT CONCAT_WS(' ', @@server_id, @@hostname, @@port) AS name FROM DUAL WHERE {MYSQL_IS_WRITABLE}"
+            )
         }
-        Some(_) => Err(D::session(tx).discard_as_read_only()),
+        Engine::Postgres => "SELECT pg_postmaster_start_time()::text AS name WHERE NOT pg_is_in_recovery()".to_owned(),
     }
 }
 
-/// Runs the dialect's barrier write, if it has one. Once `tx` is committed, all commits that were visible before are on disk.
-pub(crate) async fn write_barrier<D: Database>(tx: &mut D::Tx) -> Result<(), DatabaseError> {
-    let Some(barrier) = D::dialect_of(tx).barrier else { return Ok(()) };
-    if D::run_request(tx, SqlRequest::Script(barrier())).await?.rows_affected > 0 {
+fn primary_name(tx: &SqlTransaction, primary: &SqlOutput) -> Result<String, DatabaseError> {
+    primary.rows.last().ok_or_else(|| tx.session().discard_as_read_only())?.text("name")
+}
+
+/// Returns the name of the server, or [`DatabaseError::ReadOnly`] unless it is a primary.
+pub(crate) async fn require_primary(tx: &mut SqlTransaction) -> Result<String, DatabaseError> {
+    let sql = select_primary(tx.engine());
+    let primary = tx.run_script(sql).await?;
+    primary_name(tx, &primary)
+}
+
+/// Selects no row on a primary without synchronous standbys.
+fn select_status(engine: Engine) -> Option<String> {
+    match engine {
+        Engine::Sqlite => None,
+        // Semi-synchronous replication shows no positions. While it is on, the replica has acknowledged every commit that the
+        // server has not counted in `no_tx`. So that count is part of the epoch. Each server runs only its own kind of comment.
+        Engine::MySql => Some(format!(
+            "SELECT CAST({MYSQL_IS_WRITABLE} AS SIGNED) AS is_primary,
+                CAST(CRC32(CONCAT_WS(' ', @@server_id, unacknowledged)) AS SIGNED) AS epoch, CAST(0 AS SIGNED) AS written,
+                CASE WHEN is_on AND has_replicas THEN CAST(0 AS SIGNED) END AS replicated
+            FROM (
+                SELECT MAX(CASE WHEN variable_name LIKE '%no_tx' THEN variable_value END) AS unacknowledged,
+                    MAX(variable_name LIKE '%status' AND variable_value = 'ON') AS is_on,
+                    MAX(variable_name LIKE '%clients' AND variable_value <> '0') AS has_replicas
+                FROM /*M! information_schema.global_status */ /*!50700 performance_schema.global_status */
+                WHERE variable_name LIKE 'rpl_semi_sync_master%' OR variable_name LIKE 'rpl_semi_sync_source%') AS semi_sync
+            WHERE NOT {MYSQL_IS_WRITABLE} OR EXISTS (
+                SELECT * FROM /*M! information_schema.global_variables */ /*!50700 performance_schema.global_variables */
+                WHERE variable_name IN ('rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled') AND variable_value = 'ON')"
+        )),
+        // `synchronous_standby_names` is `[FIRST | ANY] n (names)`, or only names, which means n = 1.
+        Engine::Postgres => Some(format!(
+            "SELECT (NOT is_standby)::int::bigint AS is_primary, {POSTGRES_EPOCH} AS epoch,
+                CASE WHEN NOT is_standby THEN (pg_current_wal_flush_lsn() - '0/0')::bigint END AS written,
+                (SELECT (flush_lsn - '0/0')::bigint FROM pg_stat_replication
+                 WHERE sync_state IN ('sync', 'quorum') AND flush_lsn IS NOT NULL
+                 ORDER BY flush_lsn DESC LIMIT 1
+                 OFFSET coalesce(substring(names FROM '^[[:alpha:][:space:]]*([0-9]+)[[:space:]]*[(]')::int, 1) - 1) AS replicated
+            FROM current_setting('synchronous_standby_names') AS names, pg_is_in_recovery() AS is_standby
+            WHERE is_standby OR names <> ''"
+        )),
+    }
+}
+
+async fn read_status(tx: &mut SqlTransaction) -> Result<Option<StandbyStatus>, DatabaseError> {
+    let Some(sql) = select_status(tx.engine()) else { return Ok(None) };
+    let Some(row) = Query::new(sql).run(tx).await?.rows.pop() else { return Ok(None) };
+    let session = tx.session();
+    if row.number("is_primary")? != 1 {
+        return Err(session.discard_as_read_only());
+    }
+    let replicated = row.optional_number("replicated")?;
+    let connected_for = session.endpoint.discarded_at.lock().elapsed();
+    if replicated.is_none() && connected_for > RECONNECT_INTERVAL {
+        session.discard_connections(&DatabaseError::StandbyUnavailable);
+    }
+    Ok(Some(StandbyStatus { epoch: PrimaryEpoch(row.number("epoch")?), written: row.number("written")?, replicated }))
+}
+
+/// MySQL shows a commit before it is on disk. Once `tx` has committed this write, all commits that were visible before are on disk.
+///
+/// It inserts and deletes a row with a random key, because updates of one row would abort each other on two primaries. The
+/// key has only 16 bits, which limits the deleted rows that a long snapshot keeps in the table.
+pub(crate) async fn write_barrier(tx: &mut SqlTransaction) -> Result<(), DatabaseError> {
+    if tx.engine() != Engine::MySql {
         return Ok(());
     }
-    require_primary::<D>(tx).await?;
-    require_durable::<D>(tx).await?;
+    let [high, low, ..] = uuid::Uuid::new_v4().into_bytes();
+    let key = 2 + u32::from(u16::from_be_bytes([high, low]));
+    let sql = format!(
+        "INSERT INTO checkback_schema (one, version) SELECT {key}, 0 FROM DUAL WHERE {MYSQL_IS_WRITABLE} AND {};
+        DELETE FROM checkback_schema WHERE one = {key}",
+        Engine::MySql.is_durable()
+    );
+    if tx.run_script(sql).await?.rows_affected > 0 {
+        return Ok(());
+    }
+    require_primary(tx).await?;
+    require_durable(tx).await?;
     Err(DatabaseError::NotDurable("a setting has just changed"))
 }
 
-impl<D: Database> ReplicationBarrier<D> {
+impl ReplicationBarrier {
     /// Waits until the standbys have everything that the primary has committed by now.
     pub(crate) async fn confirm(self) -> Result<(), DatabaseError> {
-        let Some((monitor, epoch)) = self.0 else { return Ok(()) };
+        let Some((pool, epoch)) = self.0 else { return Ok(()) };
         let started = Instant::now();
         let mut since = started;
         let mut interval = POLL_INTERVALS.0;
         let mut target = None;
         loop {
-            let status = monitor.status_after(since).await?.filter(|status| status.epoch == epoch);
+            let status = pool.status_after(since).await?.filter(|status| status.epoch == epoch);
             let Some(StandbyStatus { written, replicated: Some(replicated), .. }) = status else {
                 return Err(DatabaseError::StandbyUnavailable);
             };
@@ -205,15 +309,15 @@ impl<D: Database> ReplicationBarrier<D> {
     }
 
     /// Rolls `tx` back, and waits until the rows that it has read are on disk and on the standbys.
-    pub(crate) async fn confirm_reads(self, mut tx: D::Tx) -> Result<(), DatabaseError> {
-        if D::dialect_of(&tx).barrier.is_some() {
+    pub(crate) async fn confirm_reads(self, mut tx: SqlTransaction) -> Result<(), DatabaseError> {
+        if tx.engine() == Engine::MySql {
             // The write must reach the server that showed the rows, so it keeps the connection. It needs a new
             // transaction, because strict snapshot isolation rejects writes to rows that changed after the snapshot.
-            D::run_sql(&mut tx, "ROLLBACK AND CHAIN").await?;
-            Box::pin(write_barrier::<D>(&mut tx)).await?;
-            Box::pin(commit::<D>(tx)).await?;
+            tx.run_script("ROLLBACK AND CHAIN".to_owned()).await?;
+            write_barrier(&mut tx).await?;
+            tx.commit().await?;
         } else {
-            D::rollback(tx).await?;
+            tx.rollback().await?;
         }
         self.confirm().await
     }

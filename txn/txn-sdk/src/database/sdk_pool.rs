@@ -1,75 +1,157 @@
-//! The SDK's own connections to the user's database, as transactions of the user's library.
+//! Begins transactions: the user's on her pool, and the SDK's own on the reserved connections.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
+
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
-    Database, DatabaseError, Dialect, IsolationLevel, SdkPoolSize, SdkWrite, SqlTransactionPurpose,
-    connection_pool::ConnectionPool, session::DatabaseEndpoint,
+    ConnectionLease, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel, OpenTransaction, SqlExecutor,
+    SqlFuture, SqlOutput, SqlRequest, SqlTransaction, SqlTransactionPurpose, endpoint::DatabaseEndpoint,
+    require_primary, session::SessionLabel,
 };
 
-/// It connects on demand. Clones share the connections.
-#[doc(hidden)]
+const DEFAULT_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The user's pool together with its reserved connections. It connects on demand, and is cheap to clone.
 #[derive(Clone)]
-pub struct SdkPool<D> {
-    database: D,
-    pub(super) connections: Arc<ConnectionPool>,
-    /// `None`: the default of the connections.
-    isolation: Option<IsolationLevel>,
+pub(crate) struct SdkPool {
+    pub(super) adapter: Arc<dyn DatabaseAdapter>,
+    pub(super) endpoint: Arc<DatabaseEndpoint>,
+    /// The level of the user's transactions. `None`: the default of the connections.
+    pub(crate) isolation: Option<IsolationLevel>,
+    /// How long the SDK's own transactions wait for a lock.
+    pub(crate) lock_timeout: Duration,
 }
 
-#[allow(clippy::missing_errors_doc, reason = "it is public only for tests")]
-impl<D: Database> SdkPool<D> {
-    /// Makes a pool of the same size as the user's.
-    pub fn new(database: &D) -> Result<Self, DatabaseError> {
-        let endpoint = DatabaseEndpoint::new(database.driver_pool().ok_or(DatabaseError::Unsupported)?);
-        Ok(Self {
-            database: database.clone(),
-            connections: ConnectionPool::new(Arc::new(endpoint), SdkPoolSize::Same),
-            isolation: None,
-        })
+impl SdkPool {
+    pub(crate) fn new(database: &impl Database) -> Result<Self, DatabaseError> {
+        let endpoint = DatabaseEndpoint::of(database.driver_pool().ok_or(DatabaseError::Unsupported)?);
+        Ok(Self { adapter: Arc::new(database.clone()), endpoint, isolation: None, lock_timeout: DEFAULT_LOCK_TIMEOUT })
     }
 
-    /// Makes a pool with other connections, which are discarded together with these.
-    pub(crate) fn sibling(&self, size: SdkPoolSize) -> Self {
-        Self {
-            database: self.database.clone(),
-            connections: ConnectionPool::new(self.connections.endpoint.clone(), size),
-            isolation: None,
+    pub(crate) fn with_lock_timeout(&self, lock_timeout: Duration) -> Self {
+        Self { lock_timeout, ..self.clone() }
+    }
+
+    pub(crate) fn engine(&self) -> Engine {
+        self.endpoint.pool.engine()
+    }
+
+    /// Begins a transaction on a reserved connection.
+    pub(crate) async fn begin(&self, purpose: SqlTransactionPurpose) -> Result<SqlTransaction, DatabaseError> {
+        use SqlTransactionPurpose::{Cleanup, Read, Write};
+        // A binary log of statements rejects writes at the isolation level of a clean-up.
+        let logs_statements = self.endpoint.features.get().is_some_and(|features| features.logs_statements);
+        let purpose = if purpose == Cleanup && logs_statements { Write } else { purpose };
+        let mut tx = self.begin_with(purpose, &[], Vec::new()).await?;
+        // MySQL lets an administrator write on a replica. A tombstone there would not wait for the primary's open transaction.
+        if self.engine() == Engine::MySql && purpose != Read {
+            require_primary(&mut tx).await?;
+        }
+        Ok(tx)
+    }
+
+    /// Begins a transaction, and runs the statements `first` in the same round trip.
+    pub(super) fn begin_with<'a>(
+        &'a self,
+        purpose: SqlTransactionPurpose,
+        first: &'a [String],
+        permits: Vec<OwnedSemaphorePermit>,
+    ) -> SqlFuture<'a, SqlTransaction> {
+        let begin = ConnectionLease::acquire(&self.endpoint, purpose, move |lease| {
+            let mut script = vec![self.begin_statement(purpose)];
+            script.extend(lease.session().label.map(SessionLabel::lock));
+            script.extend_from_slice(first);
+            Box::pin(lease.call(move |driver| driver.as_dyn().begin_level(Some(script.join("; ")))))
+        });
+        self.adapter.wrap(purpose, Box::pin(async move { Ok(begin.await?.0.holding(permits)) }))
+    }
+
+    fn begin_statement(&self, purpose: SqlTransactionPurpose) -> String {
+        let engine = self.engine();
+        if purpose != SqlTransactionPurpose::User {
+            return engine.begin_reserved(purpose, self.lock_timeout);
+        }
+        match self.isolation {
+            // With one writer, every transaction is serializable.
+            Some(level) if engine != Engine::Sqlite => format!("{}; {}", level.statement(), engine.begin_guarded()),
+            _ => engine.begin_guarded().to_owned(),
         }
     }
 
-    /// Returns a handle to the same connections, whose transactions have this level.
-    pub(crate) fn with_isolation(&self, level: IsolationLevel) -> Self {
-        // With one writer, every transaction is serializable.
-        Self { isolation: (!self.dialect().one_writer).then_some(level), ..self.clone() }
+    pub(crate) fn reader(&self) -> AutocommitExecutor<'_> {
+        AutocommitExecutor { pool: self, purpose: SqlTransactionPurpose::Read }
     }
 
-    pub(crate) fn dialect(&self) -> &'static Dialect {
-        self.connections.endpoint.driver.dialect()
+    pub(crate) fn writer(&self) -> AutocommitExecutor<'_> {
+        AutocommitExecutor { pool: self, purpose: SqlTransactionPurpose::Write }
     }
 
-    /// Switches SQLite to WAL, and checks MySQL's storage engine and PostgreSQL's pooler.
-    pub(crate) async fn set_up(&self) -> Result<(), DatabaseError> {
-        Box::pin(self.connections.endpoint.driver.set_up()).await
+    /// Runs a query on PostgreSQL in one round trip. The statements of one message share a transaction. Their rows come as text, in
+    /// which sqlx reads only hexadecimal bytes.
+    pub(crate) fn read_in_one_round_trip(&self, query: String) -> SqlFuture<'_, SqlOutput> {
+        Box::pin(self.with_reserved(move |lease| {
+            let label = lease.session().label.map(SessionLabel::lock).unwrap_or_default();
+            lease.run_script(format!(
+                "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {}; SET LOCAL bytea_output = 'hex';
+                {label}; {query}",
+                self.lock_timeout.as_millis()
+            ))
+        }))
     }
 
-    /// Begins a transaction for the user's work.
-    pub async fn begin(&self) -> Result<D::Tx, DatabaseError> {
-        self.begin_as(SqlTransactionPurpose::User, &[]).await
+    /// Runs a short script that may be repeated, and leaves no transaction open. It has no label, so it counts as lost after
+    /// two lookups.
+    pub(super) fn run_without_transaction(&self, sql: String) -> SqlFuture<'_, SqlOutput> {
+        Box::pin(self.with_reserved(move |lease| lease.run_script(sql.clone())))
     }
 
-    /// Begins a transaction, and writes the rows `first` in the same round trip.
-    pub(super) async fn begin_as(
+    /// Checks that the server responds and accepts writes. It uses an open connection, so that a failover which breaks the
+    /// handlers' connections breaks this one too.
+    pub(crate) async fn check_health(&self, tests_new_connection: bool) -> Result<(), DatabaseError> {
+        let check = || Box::pin(self.with_reserved(|lease| Box::pin(lease.require_writable())));
+        check().await?;
+        if tests_new_connection {
+            self.endpoint.close_idle_reserved();
+            check().await?;
+        }
+        Ok(())
+    }
+
+    async fn with_reserved<T>(
         &self,
-        purpose: SqlTransactionPurpose,
-        first: &[SdkWrite<'_>],
-    ) -> Result<D::Tx, DatabaseError> {
-        self.database.wrap(purpose, self.connections.begin(purpose, self.isolation, first)).await
+        request: impl for<'l> Fn(&'l mut ConnectionLease) -> SqlFuture<'l, T>,
+    ) -> Result<T, DatabaseError> {
+        let (mut lease, output) =
+            ConnectionLease::acquire(&self.endpoint, SqlTransactionPurpose::Read, request).await?;
+        lease.release();
+        Ok(output)
     }
 }
 
-impl<D> fmt::Debug for SdkPool<D> {
+/// Runs each request in a transaction of its own, on a reserved connection.
+pub(crate) struct AutocommitExecutor<'p> {
+    pool: &'p SdkPool,
+    purpose: SqlTransactionPurpose,
+}
+
+impl SqlExecutor for AutocommitExecutor<'_> {
+    fn engine(&self) -> Engine {
+        self.pool.engine()
+    }
+
+    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
+        Box::pin(async move {
+            let mut tx = self.pool.begin(self.purpose).await?;
+            let output = tx.run(request).await?;
+            tx.commit().await?;
+            Ok(output)
+        })
+    }
+}
+
+impl fmt::Debug for SdkPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SdkPool").finish_non_exhaustive()
+        f.debug_struct("SdkPool").field("engine", &self.engine()).finish_non_exhaustive()
     }
 }

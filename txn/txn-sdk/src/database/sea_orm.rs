@@ -1,7 +1,8 @@
-//! Transactions for users of sea-orm. They run on the SDK's connections, because a `DatabaseTransaction` needs a round trip of
-//! its own for BEGIN, for COMMIT and for a ping.
+//! Transactions for users of sea-orm. They run on its sqlx pool, because a `DatabaseTransaction` can neither begin with a
+//! script nor close a silent connection.
 
 use std::{
+    any::Any,
     fmt::{self, Debug, Display},
     sync::Arc,
 };
@@ -20,9 +21,10 @@ use sea_query_sqlx::SqlxValues;
 use sqlx::{AssertSqlSafe, Executor};
 
 use super::{
-    ConnectionLease, Database, DatabaseError, DriverPool, RowColumns, Session, SqlCommitError, SqlOutput, SqlRequest,
-    SqlTransactionPurpose, SqlValue,
+    ConnectionLease, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Session,
+    SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, SqlRow, SqlTransaction, SqlTransactionPurpose,
     driver::{DriverConnection, with_driver},
+    query::SqlValue,
     sealed,
 };
 
@@ -89,23 +91,23 @@ impl SeaOrmTransaction {
     }
 
     async fn end_savepoint(mut self, commits: bool) -> Result<(), DbErr> {
-        // If this is cancelled, the savepoint stays open, and the transaction cannot commit.
+        // If this is cancelled, the savepoint may stay open, and the transaction cannot commit then.
         let depth = self.savepoint_depth.take();
         let ended = self.call(|driver| {
             Box::pin(async move {
                 if Some(driver.as_dyn().depth()) != depth {
                     // SQLite's driver counts a queued rollback only when it has run.
-                    driver.flush().await?;
+                    driver.as_dyn().finish_queued().await?;
                 }
                 if Some(driver.as_dyn().depth()) != depth {
                     return Err(sqlx::Error::InvalidArgument("end the inner savepoint first".to_owned()));
                 }
                 if commits {
-                    let released = driver.as_dyn().commit_nested().await;
-                    return released.inspect_err(|_| driver.as_dyn().queue_nested_rollback());
+                    let released = driver.as_dyn().commit_level().await;
+                    return released.inspect_err(|_| driver.as_dyn().queue_rollback());
                 }
-                driver.as_dyn().queue_nested_rollback();
-                driver.flush().await
+                driver.as_dyn().queue_rollback();
+                driver.as_dyn().finish_queued().await
             })
         });
         ended.await.map_err(DbErr::Query)
@@ -178,7 +180,7 @@ impl TransactionTrait for SeaOrmTransaction {
     async fn begin(&self) -> Result<Self, DbErr> {
         let depth = self.call(|driver| {
             Box::pin(async move {
-                driver.as_dyn().begin_nested().await?;
+                driver.as_dyn().begin_level(None).await?;
                 Ok(driver.as_dyn().depth())
             })
         });
@@ -250,7 +252,7 @@ impl Drop for SeaOrmTransaction {
         } else if self.savepoint_depth.is_some()
             && let Some(lease) = lease.as_mut()
         {
-            lease.driver_mut().as_dyn().queue_nested_rollback();
+            lease.driver().as_dyn().queue_rollback();
         }
     }
 }
@@ -263,35 +265,57 @@ impl Debug for SeaOrmTransaction {
 
 /// A transaction for `publish_in`: sea-orm's or the SDK's. `ConnectionTrait` cannot be a trait object, and pools implement it, too.
 pub trait SeaOrmHandle: Sync {
-    fn run_script(&self, sql: String) -> BoxFuture<'_, Result<ExecResult, DbErr>>;
-    fn select(&self, sql: &str, values: &[SqlValue<'_>]) -> BoxFuture<'_, Result<Vec<QueryResult>, DbErr>>;
+    fn backend(&self) -> DbBackend;
+    fn send(&self, request: SqlRequest<'_>) -> BoxFuture<'_, Result<Vec<QueryResult>, DbErr>>;
 }
 
 impl sealed::Transaction for DatabaseTransaction {}
 impl sealed::Transaction for SeaOrmTransaction {}
 
 impl<T: ConnectionTrait + sealed::Transaction> SeaOrmHandle for T {
-    fn run_script(&self, sql: String) -> BoxFuture<'_, Result<ExecResult, DbErr>> {
-        Box::pin(async move { self.execute_unprepared(&sql).await })
+    fn backend(&self) -> DbBackend {
+        self.get_database_backend()
     }
 
-    fn select(&self, sql: &str, values: &[SqlValue<'_>]) -> BoxFuture<'_, Result<Vec<QueryResult>, DbErr>> {
-        let values = values.iter().map(|value| match *value {
-            SqlValue::Bytes(bytes) => sea_orm::Value::from(bytes.to_vec()),
-            SqlValue::Text(text) => text.into(),
-            SqlValue::Number(number) => number.into(),
-        });
-        self.query_all_raw(Statement::from_sql_and_values(self.get_database_backend(), sql, values))
+    fn send(&self, request: SqlRequest<'_>) -> BoxFuture<'_, Result<Vec<QueryResult>, DbErr>> {
+        match request {
+            SqlRequest::Script(sql) => Box::pin(async move { self.execute_unprepared(&sql).await.map(|_| Vec::new()) }),
+            SqlRequest::Statement(sql, values) => {
+                let values = values.iter().map(|value| match *value {
+                    SqlValue::Bytes(bytes) => sea_orm::Value::from(bytes.map(<[u8]>::to_vec)),
+                    SqlValue::Text(text) => text.into(),
+                    SqlValue::Number(number) => number.into(),
+                });
+                self.query_all_raw(Statement::from_sql_and_values(self.get_database_backend(), sql, values))
+            }
+        }
     }
 }
 
-impl sealed::Sealed for DatabaseConnection {}
+/// Its output has only the rows of a prepared statement, which is all that `publish_in` reads.
+impl SqlExecutor for &(dyn SeaOrmHandle + '_) {
+    fn engine(&self) -> Engine {
+        match self.backend() {
+            DbBackend::Postgres => Engine::Postgres,
+            DbBackend::MySql => Engine::MySql,
+            _ => Engine::Sqlite,
+        }
+    }
+
+    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
+        let rows = self.send(request);
+        Box::pin(async move {
+            Ok(SqlOutput { rows: rows.await?.into_iter().map(SqlRow::SeaOrm).collect(), ..SqlOutput::default() })
+        })
+    }
+}
 
 impl Database for DatabaseConnection {
-    type Tx = SeaOrmTransaction;
     type Connection = SeaOrmTransaction;
     type Handle<'t> = &'t (dyn SeaOrmHandle + 'static);
+}
 
+impl DatabaseAdapter for DatabaseConnection {
     fn driver_pool(&self) -> Option<DriverPool> {
         match &self.inner {
             #[cfg(feature = "sqlite")]
@@ -304,66 +328,51 @@ impl Database for DatabaseConnection {
         }
     }
 
-    async fn wrap(
-        &self,
+    fn wrap<'a>(
+        &'a self,
         _: SqlTransactionPurpose,
-        begin: BoxFuture<'_, Result<ConnectionLease, DatabaseError>>,
-    ) -> Result<Self::Tx, DatabaseError> {
-        let lease = begin.await?;
-        Ok(SeaOrmTransaction {
-            session: lease.session().clone(),
-            lease: Arc::new(Mutex::new(Some(lease))),
-            backend: self.get_database_backend(),
-            savepoint_depth: None,
-            is_outermost: true,
-        })
+        begin: SqlFuture<'a, ConnectionLease>,
+    ) -> SqlFuture<'a, SqlTransaction> {
+        Box::pin(begin.map_ok(|lease| -> SqlTransaction {
+            Box::new(SeaOrmTransaction {
+                session: lease.session().clone(),
+                lease: Arc::new(Mutex::new(Some(lease))),
+                backend: self.get_database_backend(),
+                savepoint_depth: None,
+                is_outermost: true,
+            })
+        }))
+    }
+}
+
+impl SqlExecutor for SeaOrmTransaction {
+    fn engine(&self) -> Engine {
+        self.session.engine()
     }
 
-    fn session(tx: &Self::Tx) -> &Session {
-        &tx.session
+    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
+        Box::pin(async move { self.lease().await?.run(request).await })
+    }
+}
+
+impl OpenTransaction for SeaOrmTransaction {
+    fn session(&self) -> &Session {
+        &self.session
     }
 
-    fn connection(tx: &Self::Tx) -> &Self::Connection {
-        tx
+    fn connection(&self) -> &dyn Any {
+        self
     }
 
-    fn connection_mut(tx: &mut Self::Tx) -> &mut Self::Connection {
-        tx
+    fn connection_mut(&mut self) -> &mut dyn Any {
+        self
     }
 
-    fn run_request<'r>(
-        tx: &'r mut Self::Tx,
-        request: SqlRequest<'r>,
-    ) -> BoxFuture<'r, Result<SqlOutput, DatabaseError>> {
-        Box::pin(async move { tx.lease().await?.run(request).await })
+    fn commit(self: Box<Self>) -> BoxFuture<'static, Result<(), SqlCommitError>> {
+        Box::pin(async move { Box::new(self.into_lease().await.map_err(SqlCommitError::Ended)?).commit().await })
     }
 
-    async fn commit_with(tx: Self::Tx, last: &[&str]) -> Result<(), SqlCommitError> {
-        tx.into_lease().await.map_err(SqlCommitError::Ended)?.commit(last).await
-    }
-
-    async fn rollback(tx: Self::Tx) -> Result<(), DatabaseError> {
-        tx.into_lease().await?.rollback().await
-    }
-
-    fn has_begun(_: &Self::Handle<'_>) -> bool {
-        true
-    }
-
-    fn run_sql_in<'h>(tx: &'h mut Self::Handle<'_>, sql: String) -> BoxFuture<'h, Result<(), DatabaseError>> {
-        let result = tx.run_script(sql);
-        Box::pin(async move { Ok(result.await.map(drop)?) })
-    }
-
-    fn rows_in<'h, const B: usize, const N: usize>(
-        tx: &'h mut Self::Handle<'_>,
-        sql: &'h str,
-        values: &'h [SqlValue<'h>],
-    ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>> {
-        let rows = tx.select(sql, values);
-        let read = |row: &QueryResult| {
-            RowColumns::read(|column| row.try_get_by_index(column), |column| row.try_get_by_index(column))
-        };
-        Box::pin(async move { Ok(rows.await?.iter().map(read).collect::<Result<_, DbErr>>()?) })
+    fn rollback(self: Box<Self>) -> SqlFuture<'static, ()> {
+        Box::pin(async move { Box::new(self.into_lease().await?).rollback().await })
     }
 }

@@ -19,20 +19,17 @@ use mq_protocol::ids::UnixMillis;
 use crate::cleanup::RowCleaner;
 use crate::clock;
 use crate::database::{
-    self, Database, DatabaseError, IDS_PER_QUERY, MAX_STATUS_AGE, MaintenancePool, MarkerGroupAndTopic, MarkerInsert,
-    OrderRows, PrimaryEpoch, ReplicationMonitor, RowColumns, SdkPool, SdkWrite, SqlCommitError, SqlTransactionPurpose,
-    SqlValue, TransactionPool, UserTransaction,
+    Database, DatabaseError, Engine, Query, SdkPool, SqlCommitError, SqlTransaction, SqlTransactionPurpose,
 };
 use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow};
 use crate::id::{DatabaseId, TransactionId};
 use crate::schema;
+use crate::tables::{self, marker::MarkerGroupAndTopic};
 use future_dated_ids::FutureDatedIds;
 pub use identity::assign_new_identity;
-pub use list::{CommittedMarker, MarkerList};
+pub use list::MarkerList;
 use running_checks::RunningChecks;
 
-/// Connections that only checks use. A service whose pool is exhausted must still be able to respond.
-const CHECK_CONNECTIONS: u32 = 3;
 /// The most markers that one script reads. A broker sends up to this many checks at once.
 const IDS_PER_SCRIPT: usize = 2048;
 /// How often a checkback is tried if it conflicts with other transactions, for example in a deadlock.
@@ -71,27 +68,6 @@ impl Default for MarkerOptions {
     }
 }
 
-/// Why a marker was not written. The transaction must be rolled back.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum MarkerInsertError {
-    /// A checkback has already responded with ROLLBACK for this transaction. It must not commit any more.
-    #[error("the transaction took longer than the deadline, and a checkback has rolled it back")]
-    Fenced,
-    /// The insert failed, or the transaction's commit would not be durable.
-    #[error(transparent)]
-    Database(#[from] DatabaseError),
-}
-
-impl From<SqlCommitError> for MarkerInsertError {
-    fn from(error: SqlCommitError) -> Self {
-        match error {
-            SqlCommitError::Fenced(_) => Self::Fenced,
-            other => Self::Database(other.into_error()),
-        }
-    }
-}
-
 /// How an attempt to insert a tombstone ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FenceOutcome {
@@ -105,9 +81,8 @@ pub(crate) enum FenceOutcome {
 
 /// The markers of one database: what [`TxnProducer`](crate::TxnProducer) writes and what its checkbacks read.
 #[derive(Clone, Debug)]
-pub struct MarkerStore<D: Database> {
-    pool: TransactionPool<D>,
-    checks: MaintenancePool<D>,
+pub struct MarkerStore {
+    pool: SdkPool,
     group: String,
     database_id: DatabaseId,
     options: MarkerOptions,
@@ -119,7 +94,7 @@ pub struct MarkerStore<D: Database> {
     running_checks: Arc<RunningChecks<(TransactionId, bool, Duration)>>,
 }
 
-impl<D: Database> MarkerStore<D> {
+impl MarkerStore {
     /// Opens the markers of a producer group. Creates or migrates the tables. Rejects a database whose commits would
     /// not survive a power cut.
     ///
@@ -127,21 +102,16 @@ impl<D: Database> MarkerStore<D> {
     ///
     /// Fails for the same reasons as [`Inbox::prepare`](crate::Inbox::prepare), or with
     /// [`DatabaseError::NoDatabaseName`] if the database's name cannot be read back after it was written.
-    pub async fn open(database: D, group: &str, options: MarkerOptions) -> Result<Self, DatabaseError> {
-        let database = SdkPool::new(&database)?;
-        database.set_up().await?;
-        schema::prepare(&database).await?;
-        let checks = MaintenancePool::new(&database, CHECK_CONNECTIONS, options.lock_timeout);
-        let maintenance_pool = MaintenancePool::new(&database, 1, schema::LOCK_TIMEOUT);
-        let registered = register_group(&maintenance_pool, group).await;
-        let is_multi_primary = Box::pin(is_multi_primary(&maintenance_pool)).await;
-        maintenance_pool.close().await;
-        let database_id = registered?;
-        let min_fence_age = if is_multi_primary? { options.deadline } else { Duration::ZERO };
-        let pool = TransactionPool::new(database);
+    pub async fn open(database: impl Database, group: &str, options: MarkerOptions) -> Result<Self, DatabaseError> {
+        Box::pin(Self::open_on(&SdkPool::new(&database)?, group, options)).await
+    }
+
+    pub(crate) async fn open_on(pool: &SdkPool, group: &str, options: MarkerOptions) -> Result<Self, DatabaseError> {
+        schema::prepare(pool).await?;
+        let database_id = register_group(&pool.with_lock_timeout(schema::LOCK_TIMEOUT), group).await?;
+        let min_fence_age = if is_multi_primary(pool).await? { options.deadline } else { Duration::ZERO };
         Ok(Self {
-            pool,
-            checks,
+            pool: pool.with_lock_timeout(options.lock_timeout),
             group: group.to_owned(),
             database_id,
             options,
@@ -151,10 +121,8 @@ impl<D: Database> MarkerStore<D> {
         })
     }
 
-    /// Returns the SDK's own pool, which has the options of the one that was passed to [`MarkerStore::open`].
-    #[doc(hidden)]
-    pub fn database(&self) -> &SdkPool<D> {
-        self.pool.database()
+    pub(crate) fn pool(&self) -> &SdkPool {
+        &self.pool
     }
 
     pub(crate) fn database_id(&self) -> DatabaseId {
@@ -170,56 +138,12 @@ impl<D: Database> MarkerStore<D> {
         &self.group
     }
 
-    /// Says whether a retry may succeed without an operator's help: after a lock timeout, a conflict or an outage.
-    pub(crate) fn is_transient(&self, error: &DatabaseError) -> bool {
-        let dialect = self.checks.dialect();
-        error.is_lock_timeout(dialect) || error.is_conflict(dialect) || error.is_outage(dialect)
-    }
-
-    /// Returns the same markers, with other options. Connections that exist keep their lock timeout.
+    /// Returns the same markers, with other options.
     pub(crate) fn with_options(&self, change: impl FnOnce(&mut MarkerOptions)) -> Self {
         let mut markers = self.clone();
         change(&mut markers.options);
+        markers.pool.lock_timeout = markers.options.lock_timeout;
         markers
-    }
-
-    /// Returns the same markers, with other connections for reads and tombstones.
-    pub(crate) fn with_own_connections(&self, connections: u32) -> Self {
-        let checks = MaintenancePool::new(self.database(), connections, self.options.lock_timeout);
-        Self { checks, ..self.clone() }
-    }
-
-    /// Begins a transaction for the user's work, with its first rows.
-    pub(crate) async fn begin(&self, first: &[SdkWrite<'_>]) -> Result<UserTransaction<D>, MarkerInsertError> {
-        Ok(self.pool.begin(first).await?)
-    }
-
-    pub(crate) fn order_rows(&self) -> &OrderRows<D> {
-        self.pool.order_rows()
-    }
-
-    pub(crate) fn replication(&self) -> &ReplicationMonitor<D> {
-        self.pool.replication()
-    }
-
-    /// Writes the marker of a transaction. Call it before the transaction's first effect.
-    ///
-    /// # Errors
-    ///
-    /// [`MarkerInsertError::Fenced`] if a checkback has written the tombstone of this id. [`MarkerInsertError::Database`] if the insert
-    /// fails, or the commit would not be durable. Roll the transaction back after either.
-    #[doc(hidden)]
-    pub async fn mark(
-        tx: &mut D::Tx,
-        id: TransactionId,
-        owner: MarkerGroupAndTopic<'_>,
-    ) -> Result<(), MarkerInsertError> {
-        Self::mark_all(tx, &[MarkerInsert { id, owner, row: MarkerRow::COMMITTED, keys: "", database: None }]).await
-    }
-
-    pub(crate) async fn mark_all(tx: &mut D::Tx, marks: &[MarkerInsert<'_>]) -> Result<(), MarkerInsertError> {
-        let writes: Vec<_> = marks.iter().copied().map(SdkWrite::Marker).collect();
-        Ok(database::write_rows::<D>(tx, &writes).await?)
     }
 
     /// Returns the `state` of those transactions that have a row, once no crash or failover can lose these rows.
@@ -227,54 +151,37 @@ impl<D: Database> MarkerStore<D> {
         &self,
         ids: &[TransactionId],
     ) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
-        let mut found = match Box::pin(self.states_by_script(ids)).await? {
-            Some(found) => found,
-            None => self.states_in_transaction(ids).await?,
-        };
+        let mut found = Vec::new();
+        for batch in ids.chunks(IDS_PER_SCRIPT) {
+            found.extend(match self.pool.engine() {
+                Engine::Postgres => self.states_on_postgres(batch).await?,
+                Engine::Sqlite | Engine::MySql => self.states_in_transaction(batch).await?,
+            });
+        }
         found.sort_unstable();
         Ok(found)
     }
 
-    /// Reads the markers' states with one round trip per batch, because round trips are slow on a busy machine. Returns
-    /// `None` if the dialect has no such script.
-    async fn states_by_script(
-        &self,
-        ids: &[TransactionId],
-    ) -> Result<Option<Vec<(TransactionId, i64)>>, DatabaseError> {
-        let Some(script) = self.checks.dialect().marker_states_script else { return Ok(None) };
-        let mut found = Vec::new();
-        for batch in ids.chunks(IDS_PER_SCRIPT) {
-            let sql = script(batch, self.options.lock_timeout);
-            let rows = self.checks.script_rows::<2, 2>(&sql).await?;
-            let Some(&RowColumns { numbers: [_, epoch], .. }) = rows.first() else { continue };
-            self.replication().barrier_in_epoch((epoch != 0).then_some(PrimaryEpoch(epoch))).confirm().await?;
-            for RowColumns { bytes: [id, database], numbers: [state, _] } in rows {
-                if state != MarkerRow::COMMITTED.state && DatabaseId::from_slice(&database) != Some(self.database_id) {
-                    return Err(DatabaseError::DatabaseChanged);
-                }
-                found.extend(TransactionId::try_from(id.as_slice()).map(|id| (id, state)));
-            }
+    async fn states_on_postgres(&self, ids: &[TransactionId]) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
+        let Some(found) = tables::marker::select_states_on_postgres(&self.pool, ids).await? else {
+            return Ok(Vec::new());
+        };
+        self.pool.barrier_in_epoch(found.epoch).confirm().await?;
+        if has_tombstone(&found.states) && found.database != Some(self.database_id) {
+            return Err(DatabaseError::DatabaseChanged);
         }
-        Ok(Some(found))
+        Ok(found.states)
     }
 
     async fn states_in_transaction(&self, ids: &[TransactionId]) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
-        let dialect = self.checks.dialect();
-        let mut found = Vec::new();
-        let mut tx = self.checks.begin(SqlTransactionPurpose::Read).await?;
-        let barrier = self.replication().barrier(&mut tx, MAX_STATUS_AGE).await?;
-        for batch in ids.chunks(IDS_PER_QUERY) {
-            let padded = (0..IDS_PER_QUERY).map(|index| batch[index % batch.len()].as_bytes().as_slice());
-            let values: Vec<_> = padded.map(SqlValue::Bytes).collect();
-            for row in D::rows::<1, 1>(&mut tx, dialect.select_marker_states, &values).await? {
-                found.extend(TransactionId::try_from(row.bytes[0].as_slice()).map(|id| (id, row.numbers[0])));
-            }
-        }
-        if found.iter().any(|(_, state)| *state != MarkerRow::COMMITTED.state) {
+        let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
+        let barrier = self.pool.barrier(&mut tx).await?;
+        let found = tables::marker::select_states(&mut tx, ids).await?;
+        if has_tombstone(&found) {
             self.require_same_database(&mut tx).await?;
         }
         if found.is_empty() {
-            D::rollback(tx).await?;
+            tx.commit().await?;
         } else {
             barrier.confirm_reads(tx).await?;
         }
@@ -327,7 +234,7 @@ impl<D: Database> MarkerStore<D> {
         });
         match tokio::time::timeout(CHECK_TIMEOUT + self.options.lock_timeout, task).await {
             Ok(Ok(Ok(verdict))) => verdict.into(),
-            Ok(Ok(Err(error))) if error.is_outage(self.checks.dialect()) => {
+            Ok(Ok(Err(error))) if error.is_outage() => {
                 tracing::warn!(%id, %error, "checkback verdict is unknown: the database is unavailable");
                 CheckResponse::Unavailable
             }
@@ -339,7 +246,7 @@ impl<D: Database> MarkerStore<D> {
                 tracing::error!(%id, %error, "checkback verdict is unknown: the database could lose the marker");
                 CheckResponse::Unavailable
             }
-            Ok(Ok(Err(error))) if error.is_lock_timeout(self.checks.dialect()) => {
+            Ok(Ok(Err(error))) if error.is_lock_timeout() => {
                 tracing::info!(%id, "checkback verdict is unknown: the marker is locked, so its transaction may be open");
                 CheckResponse::StillOpen
             }
@@ -366,7 +273,7 @@ impl<D: Database> MarkerStore<D> {
     ) -> Result<Verdict, DatabaseError> {
         for _ in 1..CHECK_ATTEMPTS {
             match self.try_to_decide(id, owner, is_local).await {
-                Err(error) if error.is_conflict(self.checks.dialect()) => {
+                Err(error) if error.is_conflict() => {
                     tracing::debug!(%id, %error, "another transaction was faster; looking again");
                 }
                 decided => return decided,
@@ -398,16 +305,16 @@ impl<D: Database> MarkerStore<D> {
         id: TransactionId,
         group: &str,
     ) -> Result<(Option<MarkerRow>, UnixMillis), DatabaseError> {
-        let mut tx = self.checks.begin(SqlTransactionPurpose::Read).await?;
-        let barrier = self.replication().barrier(&mut tx, Duration::ZERO).await?;
-        let found = read_marker::<D>(&mut tx, id, group).await?;
+        let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
+        let barrier = self.pool.fresh_barrier(&mut tx).await?;
+        let found = read_marker(&mut tx, id, group).await?;
         if found.0.is_none_or(|row| row.state != MarkerRow::COMMITTED.state) {
             self.require_same_database(&mut tx).await?;
         }
         if found.0.is_some() {
             barrier.confirm_reads(tx).await?;
         } else {
-            D::rollback(tx).await?;
+            tx.rollback().await?;
         }
         Ok(found)
     }
@@ -415,9 +322,8 @@ impl<D: Database> MarkerStore<D> {
     /// Fails if `tx` reached another database than the one that was opened, for example after a DNS change. A tombstone
     /// or a missing row in the wrong database must not cause a rollback. A committed marker needs no such check,
     /// because only the transaction itself can have written it.
-    pub(crate) async fn require_same_database(&self, tx: &mut D::Tx) -> Result<(), DatabaseError> {
-        let rows = D::rows::<1, 0>(tx, self.checks.dialect().database_id, &[]).await?;
-        if rows.first().and_then(|row| DatabaseId::from_slice(&row.bytes[0])) == Some(self.database_id) {
+    pub(crate) async fn require_same_database(&self, tx: &mut SqlTransaction) -> Result<(), DatabaseError> {
+        if tables::identity::select(tx).await? == Some(self.database_id) {
             Ok(())
         } else {
             Err(DatabaseError::DatabaseChanged)
@@ -440,10 +346,10 @@ impl<D: Database> MarkerStore<D> {
         id: TransactionId,
         owner: MarkerGroupAndTopic<'_>,
     ) -> Result<FenceOutcome, DatabaseError> {
-        let mut tx = self.checks.begin(SqlTransactionPurpose::Write).await?;
-        let barrier = self.replication().barrier(&mut tx, MAX_STATUS_AGE).await?;
-        let written = match insert_row::<D>(&mut tx, &id, owner, MarkerRow::TOMBSTONE).await {
-            Err(error) if error.is_lock_timeout(self.checks.dialect()) => {
+        let mut tx = self.pool.begin(SqlTransactionPurpose::Write).await?;
+        let barrier = self.pool.barrier(&mut tx).await?;
+        let written = match tables::marker::insert_tombstone(&mut tx, id, owner).await {
+            Err(error) if error.is_lock_timeout() => {
                 drop(tx);
                 // A commit that waits for a hanging standby keeps its marker locked, so this may really be an outage.
                 barrier.confirm().await?;
@@ -457,12 +363,12 @@ impl<D: Database> MarkerStore<D> {
             self.require_same_database(&mut tx).await?;
         }
         // Look at the horizon again, because a marker may have been committed and deleted since the first look.
-        if written && read_marker::<D>(&mut tx, id, owner.group).await?.1 <= id.born() {
-            database::commit::<D>(tx).await?;
+        if written && read_marker(&mut tx, id, owner.group).await?.1 <= id.born() {
+            tx.commit().await?;
             barrier.confirm().await?;
             return Ok(FenceOutcome::Inserted);
         }
-        D::rollback(tx).await?;
+        tx.rollback().await?;
         Ok(if written { FenceOutcome::BeforeHorizon } else { FenceOutcome::NotInserted })
     }
 
@@ -475,12 +381,11 @@ impl<D: Database> MarkerStore<D> {
     /// Returns the driver's error if the database cannot be reached, or a batch waits longer than
     /// [`MarkerOptions::lock_timeout`] for a lock. Earlier batches stay deleted.
     pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
-        self.cleaner().clean(now).await
+        self.cleaner().clean_before(now.minus(self.options.retention), true).await
     }
 
-    #[doc(hidden)]
-    pub fn cleaner(&self) -> RowCleaner<D> {
-        RowCleaner::new(self.checks.clone(), self.group.clone(), self.options.tombstones, self.options.retention)
+    pub(crate) fn cleaner(&self) -> RowCleaner {
+        RowCleaner::new(self.pool.clone(), self.group.clone(), self.options.tombstones, self.options.retention)
     }
 }
 
@@ -495,64 +400,37 @@ pub(crate) fn commit_outcome(commit: Result<(), SqlCommitError>) -> CommitOutcom
     }
 }
 
-async fn insert_row<D: Database>(
-    tx: &mut D::Tx,
-    id: &TransactionId,
-    owner: MarkerGroupAndTopic<'_>,
-    row: MarkerRow,
-) -> Result<bool, DatabaseError> {
-    let values = [
-        SqlValue::Bytes(id.as_bytes()),
-        SqlValue::Text(owner.group),
-        SqlValue::Text(owner.topic),
-        SqlValue::Number(row.state),
-        SqlValue::Number(row.mode),
-        SqlValue::Number(id.born().0),
-    ];
-    database::insert::<D>(tx, D::dialect_of(tx).insert_marker, &values).await
+fn has_tombstone(states: &[(TransactionId, i64)]) -> bool {
+    states.iter().any(|(_, state)| *state != MarkerRow::COMMITTED.state)
 }
 
-async fn is_multi_primary<D: Database>(maintenance_pool: &MaintenancePool<D>) -> Result<bool, DatabaseError> {
-    let Some(sql) = maintenance_pool.dialect().is_multi_primary else { return Ok(false) };
-    Ok(maintenance_pool.rows::<0, 1>(sql, &[]).await?.first().is_some_and(|row| row.numbers == [1]))
+/// Says whether other nodes take writes too, and share no locks with this one.
+async fn is_multi_primary(pool: &SdkPool) -> Result<bool, DatabaseError> {
+    let sql = "
+        SELECT 1 FROM /*M! information_schema.global_variables */ /*!50700 performance_schema.global_variables */
+        WHERE (variable_name = 'wsrep_on' AND variable_value = 'ON')
+            OR (variable_name = 'group_replication_single_primary_mode' AND variable_value = 'OFF')";
+    Ok(pool.engine() == Engine::MySql && !Query::new(sql).run(&mut pool.reader()).await?.rows.is_empty())
 }
 
 /// Gives the group a horizon and the database a name, before the first marker is written.
-async fn register_group<D: Database>(
-    maintenance_pool: &MaintenancePool<D>,
-    group: &str,
-) -> Result<DatabaseId, DatabaseError> {
-    let mut tx = maintenance_pool.begin(SqlTransactionPurpose::Read).await?;
-    let (_, horizon) = read_marker::<D>(&mut tx, TransactionId::generate(), group).await?;
-    D::rollback(tx).await?;
-    if horizon == NO_HORIZON {
-        maintenance_pool.execute(maintenance_pool.dialect().init_horizon, &[SqlValue::Bytes(group.as_bytes())]).await?;
+async fn register_group(pool: &SdkPool, group: &str) -> Result<DatabaseId, DatabaseError> {
+    if tables::marker::select(&mut pool.reader(), group, TransactionId::generate()).await?.is_none() {
+        tables::marker::raise_horizon(&mut pool.writer(), group, UnixMillis(0)).await?;
     }
-    if let Some(id) = database_id(maintenance_pool).await? {
+    if let Some(id) = tables::identity::select(&mut pool.reader()).await? {
         return Ok(id);
     }
-    maintenance_pool
-        .execute(maintenance_pool.dialect().init_database_id, &[SqlValue::Bytes(DatabaseId::generate().as_bytes())])
-        .await?;
+    tables::identity::insert(&mut pool.writer(), DatabaseId::generate()).await?;
     // Read the name back, because another instance may have been faster.
-    database_id(maintenance_pool).await?.ok_or(DatabaseError::NoDatabaseName)
-}
-
-pub(crate) async fn database_id<D: Database>(
-    maintenance_pool: &MaintenancePool<D>,
-) -> Result<Option<DatabaseId>, DatabaseError> {
-    let rows = maintenance_pool.rows::<1, 0>(maintenance_pool.dialect().database_id, &[]).await?;
-    rows.first().map(|row| DatabaseId::from_slice(&row.bytes[0]).ok_or(DatabaseError::NoDatabaseName)).transpose()
+    tables::identity::select(&mut pool.reader()).await?.ok_or(DatabaseError::NoDatabaseName)
 }
 
 /// Reads the transaction's row and the group's horizon.
-async fn read_marker<D: Database>(
-    tx: &mut D::Tx,
+async fn read_marker(
+    tx: &mut SqlTransaction,
     id: TransactionId,
     group: &str,
 ) -> Result<(Option<MarkerRow>, UnixMillis), DatabaseError> {
-    let values = [SqlValue::Bytes(group.as_bytes()), SqlValue::Bytes(id.as_bytes())];
-    let [horizon, state, mode] = D::row(tx, D::dialect_of(tx).select_marker, &values).await?.unwrap_or_default();
-    let row = state.zip(mode).map(|(state, mode)| MarkerRow { state, mode });
-    Ok((row, horizon.map_or(NO_HORIZON, UnixMillis)))
+    Ok(tables::marker::select(tx, group, id).await?.map_or((None, NO_HORIZON), |found| (found.row, found.horizon)))
 }

@@ -6,12 +6,17 @@ mod collector;
 
 use std::{
     collections::HashSet,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use mq_client::Verdict;
+use mq_protocol::ids::UnixMillis;
 use parking_lot::Mutex;
 
+use crate::clock;
 use crate::id::TransactionId;
 #[cfg(feature = "prometheus")]
 pub(crate) use collector::register;
@@ -43,6 +48,26 @@ pub(crate) struct TxnCounters {
     pub(crate) consumer_failed: Counter,
     pub(crate) consumer_postponed: Counter,
     pub(crate) consumer_stuck_keys: AtomicU64,
+    cleaners: Mutex<Vec<Weak<CleanupLag>>>,
+}
+
+/// Since when the oldest row that a clean-up has not yet deleted is due.
+#[derive(Debug, Default)]
+pub(crate) struct CleanupLag(Mutex<Option<UnixMillis>>);
+
+impl CleanupLag {
+    pub(crate) fn set(&self, due_since: Option<UnixMillis>) {
+        *self.0.lock() = due_since;
+    }
+
+    /// A clean-up that fails before it finds its rows must not look up to date.
+    pub(crate) fn start_if_unset(&self) {
+        self.0.lock().get_or_insert_with(clock::now);
+    }
+
+    pub(crate) fn seconds(&self) -> u64 {
+        self.0.lock().map_or(0, |due_since| clock::now().since(due_since).as_secs())
+    }
 }
 
 /// The successful reads of a watcher. Each looks for a batch of markers.
@@ -70,6 +95,19 @@ impl Counter {
 }
 
 impl TxnCounters {
+    pub(crate) fn add_cleaner(&self) -> Arc<CleanupLag> {
+        let lag = Arc::default();
+        let mut cleaners = self.cleaners.lock();
+        cleaners.retain(|cleaner| cleaner.strong_count() > 0);
+        cleaners.push(Arc::downgrade(&lag));
+        lag
+    }
+
+    fn cleanup_sample(&self, name: &'static str) -> MetricSample {
+        let longest = self.cleaners.lock().iter().filter_map(Weak::upgrade).map(|lag| lag.seconds()).max();
+        MetricSample::new(name, "For how long the oldest expired row has been due for deletion.", longest.unwrap_or(0))
+    }
+
     pub(crate) fn count_check(&self, verdict: Verdict) {
         match verdict {
             Verdict::Commit => &self.check_commit,
@@ -103,6 +141,7 @@ impl TxnCounters {
             outcome("refused", &self.rejected),
             MetricSample::new("txn_in_doubt", "Transactions in doubt that no checkback has settled here.", unsettled),
             self.end_lost_sample(),
+            self.cleanup_sample("txn_oldest_due_row_seconds"),
             MetricSample::new("txn_end_refused_total", "Verdicts that a broker rejected.", self.end_rejected.get()),
         ];
         samples.extend(self.check_samples());
@@ -117,6 +156,7 @@ impl TxnCounters {
             MetricSample::new("txn_checker_reads_total", "Reads of a batch of markers.", reads.count.get()),
             MetricSample::new("txn_checker_read_microseconds_total", "Time of marker reads.", reads.micros.get()),
             self.end_lost_sample(),
+            self.cleanup_sample("txn_oldest_due_row_seconds"),
         ];
         samples.extend(self.check_samples());
         samples
@@ -159,6 +199,7 @@ impl TxnCounters {
             MetricSample::new("consumer_failed_total", "Deliveries that failed.", self.consumer_failed.get()),
             MetricSample::new("consumer_postponed_total", "Attempts during an outage.", self.consumer_postponed.get()),
             MetricSample::new("consumer_stuck_keys", "Order keys that wait for a failing message.", stuck_keys),
+            self.cleanup_sample("inbox_oldest_due_row_seconds"),
         ]
     }
 }

@@ -2,8 +2,8 @@
 
 use mq_client::{Message, Properties, property};
 
-use crate::database::{Database, DatabaseError, MaintenancePool, OutboxRow, RowColumns, SqlValue};
 use crate::id::{TRANSACTION_ID_PROPERTY, TransactionId};
+use crate::tables::{outbox::WaitingRow, writes::OutboxRow};
 
 /// The property that names the original transaction on a message that the relay published. `mq explain` reads it.
 const OUTBOX_ID_PROPERTY: &str = property::SDK_OUTBOX_TRANSACTION;
@@ -27,26 +27,7 @@ pub(crate) struct PendingOutboxMessage {
 }
 
 impl PendingOutboxMessage {
-    /// Reads the oldest due messages of a topic.
-    pub(crate) async fn batch<D: Database>(
-        maintenance_pool: &MaintenancePool<D>,
-        group: &str,
-        topic: &str,
-        now_ms: i64,
-        rows: i64,
-    ) -> Result<Vec<Self>, DatabaseError> {
-        let values = [
-            SqlValue::Bytes(group.as_bytes()),
-            SqlValue::Bytes(topic.as_bytes()),
-            SqlValue::Number(now_ms),
-            SqlValue::Number(rows),
-        ];
-        let cells = maintenance_pool.rows(maintenance_pool.dialect().outbox_batch, &values).await?;
-        Ok(cells.into_iter().map(|cells| Self::read(topic, cells)).collect())
-    }
-
-    fn read(topic: &str, cells: RowColumns<3, 2>) -> Self {
-        let ([id, properties, body], [flag, attempts]) = (cells.bytes, cells.numbers);
+    pub(crate) fn new(topic: &str, WaitingRow { id, properties, body, flag, attempts }: WaitingRow) -> Self {
         Self {
             id,
             attempts: u32::try_from(attempts).unwrap_or(u32::MAX),

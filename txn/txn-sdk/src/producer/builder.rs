@@ -19,7 +19,7 @@ use super::{
     transport::wrap_client,
     watcher::{MarkerWatcher, WatchList},
 };
-use crate::database::{Database, DatabaseError, MaintenancePool};
+use crate::database::{Database, DatabaseError};
 use crate::failpoints::{reach, reach_soon};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY};
 use crate::marker::{MarkerOptions, MarkerStore};
@@ -31,8 +31,6 @@ use crate::trace;
 const MAX_CHECKS: u32 = 15;
 /// The default of RocketMQ's clients. It outlasts the failover of a replica group.
 const DEFAULT_SEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the relay waits for a lock.
-const RELAY_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a [`TxnProducer`] or a [`TxnChecker`](crate::TxnChecker) was not built.
 #[derive(Debug, thiserror::Error)]
@@ -303,27 +301,32 @@ impl<D: Database> TxnProducerBuilder<D> {
             stores.push(MarkerStore::open(database.clone(), &self.group, self.options).await?);
         }
         shards::validate(&stores)?;
-        let stores: Arc<[MarkerStore<D>]> = stores.into();
+        let stores: Arc<[MarkerStore]> = stores.into();
         let mut sources = Vec::new();
         for (index, markers) in stores.iter().enumerate() {
-            let responder = ShardedChecker::<D>::new(stores.clone(), index);
+            let responder = ShardedChecker::new(stores.clone(), index);
             sources.push(ShardSource { checker: markers.clone(), responder, database_id: Some(markers.database_id()) });
         }
-        let shards = self.connect::<MarkerStore<D>, ShardedChecker<D>>(sources).await?;
+        let shards = self.connect::<MarkerStore, ShardedChecker>(sources).await?;
         shards.iter().for_each(spawn_tasks);
         Ok(TxnProducer::from_shards(shards))
     }
 }
 
-fn spawn_tasks<D: Database>(Shard { shared, checker }: &Shard<MarkerStore<D>>) {
-    shared.supervisor.spawn("the marker cleanup task", checker.cleaner().run_until(shared.stopped.clone()));
+fn spawn_tasks(Shard { shared, checker }: &Shard<MarkerStore>) {
+    shared.supervisor.spawn(
+        "the marker cleanup task",
+        checker.cleaner().run_until(shared.stopped.clone(), shared.counters.add_cleaner()),
+    );
     let watcher = MarkerWatcher::new(shared.watched.clone(), checker);
     let watching = shared.supervisor.supervise("the marker watcher", watcher.run_until(shared.stopped.clone()));
     // A cancelled watcher leaves its transactions in the list, and a shutdown would wait for them forever.
     let watched = shared.watched.clone();
     mq_process::spawn(watching.map(move |()| watched.close()));
     if shared.outbox.is_some() {
-        shared.supervisor.spawn("the outbox relay", relay(checker, shared).run_until(shared.stopped.clone()));
+        shared
+            .supervisor
+            .spawn("the outbox relay", Relay::new(checker.pool(), shared).run_until(shared.stopped.clone()));
     }
 }
 
@@ -364,32 +367,18 @@ impl<D: Database> TxnProducer<D> {
         Ok(Self::from_shards(vec![Shard { shared: Arc::new(ProducerState::new(producer, parts)), checker }]))
     }
 
-    pub(crate) fn new_watcher(&self) -> MarkerWatcher<D> {
+    pub(crate) fn new_watcher(&self) -> MarkerWatcher {
         MarkerWatcher::new(self.shared().watched.clone(), self.checker())
     }
 
-    pub(crate) fn cleaner(&self) -> crate::cleanup::RowCleaner<D> {
-        self.checker().cleaner()
-    }
-
-    pub(crate) fn new_relay(&self) -> Relay<D> {
-        relay(self.checker(), self.shared())
-    }
-
-    /// Deletes old rows as the cleaner does.
-    pub(crate) async fn clean(&self, now: mq_protocol::ids::UnixMillis) -> Result<u64, DatabaseError> {
-        self.checker().clean(now).await
+    pub(crate) fn new_relay(&self) -> Relay {
+        Relay::new(self.pool(), self.shared())
     }
 
     /// Responds to a checkback as a client's checker does.
     pub(crate) async fn respond(&self, half: TransactionCheck) -> CheckResponse {
         respond(self.checker().clone(), self.shared().counters.clone(), self.shared().watched.clone(), half).await
     }
-}
-
-fn relay<D: Database>(markers: &MarkerStore<D>, shared: &Arc<ProducerState>) -> Relay<D> {
-    let maintenance_pool = MaintenancePool::new(markers.database(), 1, RELAY_LOCK_TIMEOUT);
-    Relay::new(maintenance_pool, markers.replication().clone(), shared)
 }
 
 pub(crate) async fn respond<V: Checker>(

@@ -9,9 +9,9 @@ use super::{
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
-use crate::database::{self, AnyTransaction, Database, DatabaseError, Dialect, SqlCommitError};
+use crate::database::{self, Database, DatabaseError, Engine, Query, SqlCommitError, SqlExecutor};
 use crate::failpoints::reach;
-use crate::marker::MarkerInsertError;
+use crate::tables::writes;
 
 impl<D: Database> TxnProducer<D> {
     /// Publishes `messages` if and only if your own transaction commits. `tx` is `&mut` a transaction of sqlx or its
@@ -51,65 +51,55 @@ impl<D: Database> TxnProducer<D> {
         mut tx: D::Handle<'_>,
         messages: impl Into<MessageSet>,
     ) -> Result<PublishReceipt, TxnError> {
-        let dialect = self.database().dialect();
-        let published = self.publish_on_shard(&mut tx, dialect, messages.into()).await;
+        let published = self.publish_on_shard(&mut tx, messages.into()).await;
         if let Err(error) = &published {
             tracing::warn!(%error, "publish_in failed, so its transaction must be rolled back");
             // If this fails, the transaction is aborted or has ended, so it cannot commit either.
-            let _ = D::run_sql_in(&mut tx, (dialect.prevent_commit)()).await;
+            let _ = tx.run_script(self.pool().engine().prevent_commit()).await;
         }
         published
     }
 
     async fn publish_on_shard(
         &self,
-        tx: &mut D::Handle<'_>,
-        dialect: &'static Dialect,
+        tx: &mut dyn SqlExecutor,
         messages: MessageSet,
     ) -> Result<PublishReceipt, TxnError> {
         // One database needs no query, because the marker's insert verifies it.
         if self.shards.len() == 1 {
-            return self.send_and_mark(tx, dialect, messages).await;
+            return self.send_and_mark(tx, messages).await;
         }
         let shard = self.shard_of(tx).await.inspect_err(|_| self.shared().counters.rejected.add_one())?;
-        shard.send_and_mark(tx, dialect, messages).await
+        shard.send_and_mark(tx, messages).await
     }
 
-    async fn send_and_mark(
-        &self,
-        tx: &mut D::Handle<'_>,
-        dialect: &'static Dialect,
-        messages: MessageSet,
-    ) -> Result<PublishReceipt, TxnError> {
+    async fn send_and_mark(&self, tx: &mut dyn SqlExecutor, messages: MessageSet) -> Result<PublishReceipt, TxnError> {
         let mut watch = self.shared().watched.reserve();
         let mut publication = Publication::start(self.shared(), messages)?;
-        require_foreign_keys::<D>(tx, dialect).await.inspect_err(|_| publication.reject())?;
-        let rows = self.checker().order_rows();
-        let linked =
-            order::lock_and_send(AnyTransaction::Caller(tx), rows, self.shared(), slice::from_mut(&mut publication))
-                .await;
+        require_foreign_keys(tx).await.inspect_err(|_| publication.reject())?;
+        let linked = order::lock_and_send(tx, self.pool(), self.shared(), slice::from_mut(&mut publication)).await;
         linked.inspect_err(|_| publication.reject())?;
         // The half message comes first, so that a marker never commits without it, whatever the caller does with an error.
         publication.prepare(publication.wait_limit()).await?;
         // Nothing may wait between this probe and the insert. sea-orm shares a transaction between futures, so a concurrent
         // statement could roll it back meanwhile, and the marker would commit by itself.
-        if !database::is_in_transaction::<D>(tx, dialect).await.map_err(TxnError::Database)? {
+        if !database::is_in_transaction(tx).await.map_err(TxnError::Database)? {
             publication.reject();
             return Err(TxnError::NoTransaction);
         }
-        let sql = dialect.sql_writer.statements(&publication.writes(true)).join("; ");
+        let sql = writes::statements(tx.engine(), &publication.writes(true)).join("; ");
         let guard = publication.take_guard().expect("the publication is prepared");
         let receipt = guard.receipt();
         let is_half = guard.is_half();
         watch.guard = Some(guard);
-        let inserted = D::run_sql_in(tx, sql).await;
+        let inserted = tx.run_script(sql).await;
         if inserted.is_err() && !is_half {
             // The marker may be there without the outbox row, and must not publish the message then.
             watch.guard = None;
         }
-        inserted.map_err(|error| match SqlCommitError::classify(dialect, error) {
+        inserted.map_err(|error| match SqlCommitError::classify(error) {
             SqlCommitError::Rejected(DatabaseError::DatabaseChanged) => TxnError::OtherDatabase,
-            error => MarkerInsertError::from(error).into(),
+            error => error.into(),
         })?;
         reach("txn-marked");
         Ok(receipt)
@@ -117,8 +107,14 @@ impl<D: Database> TxnProducer<D> {
 }
 
 /// Fails every call on a connection where a rare failure could not prevent the commit, so that the first test shows it.
-async fn require_foreign_keys<D: Database>(tx: &mut D::Handle<'_>, dialect: &Dialect) -> Result<(), TxnError> {
-    let Some(sql) = dialect.foreign_keys else { return Ok(()) };
-    let rows = D::rows_in::<0, 1>(tx, sql, &[]).await.map_err(TxnError::Database)?;
-    if rows.first().is_some_and(|row| row.numbers == [1]) { Ok(()) } else { Err(TxnError::ForeignKeysOff) }
+async fn require_foreign_keys(tx: &mut dyn SqlExecutor) -> Result<(), TxnError> {
+    if tx.engine() != Engine::Sqlite {
+        return Ok(());
+    }
+    let query = Query::new("SELECT 1 FROM pragma_foreign_keys WHERE foreign_keys = 1");
+    if query.run(tx).await.map_err(TxnError::Database)?.rows.is_empty() {
+        Err(TxnError::ForeignKeysOff)
+    } else {
+        Ok(())
+    }
 }

@@ -6,10 +6,9 @@ use mq_client::{CallError, MAX_PARTS, SendFailure};
 use mq_protocol::codes::response;
 
 use super::transaction::MAX_PUBLICATIONS;
-use crate::database::DatabaseError;
+use crate::database::{DatabaseError, SqlCommitError};
 use crate::decision::HalfSendFailureCause;
 use crate::id::TransactionId;
-use crate::marker::MarkerInsertError;
 
 /// Why [`Transaction::commit`](crate::Transaction::commit) did not report a commit.
 ///
@@ -175,11 +174,11 @@ pub enum TxnError {
     CommitRejected(DatabaseError),
 }
 
-impl From<MarkerInsertError> for TxnError {
-    fn from(error: MarkerInsertError) -> Self {
+impl From<SqlCommitError> for TxnError {
+    fn from(error: SqlCommitError) -> Self {
         match error {
-            MarkerInsertError::Fenced => Self::Fenced,
-            MarkerInsertError::Database(error) => Self::Database(error),
+            SqlCommitError::Fenced(_) => Self::Fenced,
+            other => Self::Database(other.into()),
         }
     }
 }

@@ -20,10 +20,11 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use mq_client::{CheckResponse, ReceivedMessage, TaskPanicError, Verdict, property};
 
-use crate::database::{Database, MarkerGroupAndTopic, SdkPool};
+use crate::database::{Database, SdkPool};
 use crate::id::DATABASE_PROPERTY;
 use crate::marker::MarkerStore;
 use crate::metrics::MetricSample;
+use crate::tables::marker::MarkerGroupAndTopic;
 pub(crate) use builder::respond;
 pub(crate) use half::ProducerState;
 #[cfg(feature = "simulation")]
@@ -71,10 +72,10 @@ pub trait Checker: Clone + Send + Sync + 'static {
 }
 
 impl<D: Database> HasChecker for D {
-    type Checker = MarkerStore<D>;
+    type Checker = MarkerStore;
 }
 
-impl<D: Database> Checker for MarkerStore<D> {
+impl Checker for MarkerStore {
     async fn verdict(&self, group: &str, request: CheckRequest) -> CheckResponse {
         let (id, ours) = (request.transaction_id, self.database_name());
         let theirs = other_database(&request.message, &ours);
@@ -149,8 +150,8 @@ impl<D: Database> TxnProducer<D> {
         TxnProducer::builder(name_servers).group(group).database(database.clone()).topics(topics).build().await
     }
 
-    pub(crate) fn database(&self) -> &SdkPool<D> {
-        self.checker().database()
+    pub(crate) fn pool(&self) -> &SdkPool {
+        self.checker().pool()
     }
 }
 
@@ -181,7 +182,7 @@ impl<S: VerdictSource> TxnProducer<S> {
         Ok(())
     }
 
-    /// Returns `txn_outcome_total`, `txn_check_total`, `txn_in_doubt` and, with an outbox, `outbox_pending` and its totals.
+    /// Returns `txn_outcome_total`, `txn_check_total`, `txn_in_doubt`, `txn_oldest_due_row_seconds` and, with an outbox, `outbox_pending` and its totals.
     #[must_use]
     pub fn counters(&self) -> Vec<MetricSample> {
         samples(&self.shards.iter().map(|shard| shard.shared.clone()).collect::<Vec<_>>())

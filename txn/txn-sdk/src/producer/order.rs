@@ -9,8 +9,12 @@ use mq_protocol::java;
 
 use super::{error::TxnError, half::ProducerState, publication::Publication};
 use crate::clock;
-use crate::database::{AnyTransaction, Database, OrderKey, OrderLink, OrderRows};
+use crate::database::{SdkPool, SqlExecutor};
 use crate::id::TransactionId;
+use crate::tables::{
+    order::{self, OrderKey, OrderRow},
+    writes::OrderLink,
+};
 
 /// The last message of a key.
 struct LastMessage {
@@ -63,9 +67,9 @@ fn homes_of<'h>(messages: &[Message], last_messages: &'h BTreeMap<OrderKey, Last
 
 /// Locks the keys of the ordered publications, and starts to send their half messages. Publications of one key follow each
 /// other as they do in the slice.
-pub(super) async fn lock_and_send<D: Database>(
-    mut tx: AnyTransaction<'_, '_, D>,
-    rows: &OrderRows<D>,
+pub(super) async fn lock_and_send(
+    tx: &mut dyn SqlExecutor,
+    pool: &SdkPool,
     shared: &ProducerState,
     publications: &mut [Publication],
 ) -> Result<(), TxnError> {
@@ -73,7 +77,7 @@ pub(super) async fn lock_and_send<D: Database>(
     let keys: BTreeSet<_> = publications.iter().flat_map(Publication::unlinked_messages).filter_map(key_of).collect();
     let mut last_messages = BTreeMap::new();
     let keys = Vec::from_iter(keys);
-    for (key, row) in rows.lock(&mut tx, shared.producer.group(), &keys).await.map_err(TxnError::Database)? {
+    for (key, row) in order::lock(tx, pool, shared.producer.group(), &keys).await.map_err(TxnError::Database)? {
         if let Some(last) = parse_row(&key, row)? {
             last_messages.insert(key, last);
         }
@@ -107,7 +111,7 @@ pub(super) async fn lock_and_send<D: Database>(
 }
 
 /// Returns `None` for a key that has no message yet.
-fn parse_row(key: &OrderKey, [id, home]: [Vec<u8>; 2]) -> Result<Option<LastMessage>, TxnError> {
+fn parse_row(key: &OrderKey, OrderRow { last_tx_id: id, home }: OrderRow) -> Result<Option<LastMessage>, TxnError> {
     if id.is_empty() {
         return Ok(None);
     }

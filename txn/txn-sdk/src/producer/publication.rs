@@ -15,10 +15,13 @@ use super::{
     order::{self, LinkedSet},
 };
 use crate::clock::timeout;
-use crate::database::{MarkerGroupAndTopic, MarkerInsert, OrderLink, SdkWrite};
 use crate::decision::{self, MarkerRow};
 use crate::id::TransactionId;
 use crate::outbox;
+use crate::tables::{
+    marker::MarkerGroupAndTopic,
+    writes::{MarkerInsert, OrderLink, SdkWrite},
+};
 use crate::trace;
 
 /// What one call publishes: a [`Message`], or up to 32 in an array or a `Vec`.

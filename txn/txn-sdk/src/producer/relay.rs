@@ -18,18 +18,23 @@ use tokio_util::sync::CancellationToken;
 use super::error::{TxnError, classify_fault};
 use super::half::{HalfDropAction, ProducerState, UncommittedMessageGuard};
 use crate::clock;
-use crate::database::{
-    Database, DatabaseError, MAX_STATUS_AGE, MaintenancePool, MarkerGroupAndTopic, MarkerInsert, ReplicationMonitor,
-    SqlTransactionPurpose, SqlValue,
-};
+use crate::database::{DatabaseError, SdkPool, SqlCommitError, SqlTransactionPurpose};
 use crate::decision::{self, CommitOutcome, MarkerRow, RelayAction};
 use crate::failpoints::reach;
 use crate::id::TransactionId;
-use crate::marker::{self, MarkerInsertError, MarkerStore};
+use crate::marker;
 use crate::outbox::{Outbox, PendingOutboxMessage};
+use crate::tables::{
+    self,
+    marker::MarkerGroupAndTopic,
+    outbox::LeaseRequest,
+    writes::{self, MarkerInsert, SdkWrite},
+};
 
 /// Messages of one topic that are sent together. With bodies of 4 MiB they take 64 MiB.
 const BATCH: i64 = 16;
+/// How long the relay waits for a lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often an idle relay looks for rows of instances that have died.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a lease lasts. For this time the topics of an instance that died wait.
@@ -51,9 +56,8 @@ enum RelayPassResult {
     More,
 }
 
-pub(crate) struct Relay<D> {
-    maintenance_pool: MaintenancePool<D>,
-    replication: ReplicationMonitor<D>,
+pub(crate) struct Relay {
+    pool: SdkPool,
     /// The producer. The reference is weak, so that the producer ends when its last user drops it.
     shared: Weak<ProducerState>,
     group: String,
@@ -71,20 +75,15 @@ pub(crate) struct Relay<D> {
     down: HashMap<String, (Instant, Duration)>,
 }
 
-impl<D: Database> Relay<D> {
-    pub(crate) fn new(
-        maintenance_pool: MaintenancePool<D>,
-        replication: ReplicationMonitor<D>,
-        shared: &Arc<ProducerState>,
-    ) -> Self {
+impl Relay {
+    pub(crate) fn new(pool: &SdkPool, shared: &Arc<ProducerState>) -> Self {
         let mut topics: Vec<_> = shared.topics.iter().cloned().collect();
         topics.sort_unstable();
         let group = shared.producer.group().to_owned();
         let (holder, shared) = (TransactionId::generate(), Arc::downgrade(shared));
         let (leases, waiting, down) = (HashMap::new(), HashMap::new(), HashMap::new());
         Self {
-            maintenance_pool,
-            replication,
+            pool: pool.with_lock_timeout(LOCK_TIMEOUT),
             shared,
             group,
             topics,
@@ -152,7 +151,7 @@ impl<D: Database> Relay<D> {
                 continue;
             }
             // This comes before the lease, whose commit would block while a standby is away.
-            self.replication.require_available().await?;
+            self.pool.require_standby().await?;
             let more = match self.is_down(&topic) {
                 true => RelayPassResult::Blocked,
                 false if self.has_lease(&topic).await? => self.relay_topic(shared, outbox, &topic).await?,
@@ -172,8 +171,8 @@ impl<D: Database> Relay<D> {
         outbox: &Outbox,
         topic: &str,
     ) -> Result<RelayPassResult, DatabaseError> {
-        let rows =
-            PendingOutboxMessage::batch(&self.maintenance_pool, &self.group, topic, clock::now().0, BATCH).await?;
+        let rows = tables::outbox::select_due(&mut self.pool.reader(), &self.group, topic, clock::now(), BATCH).await?;
+        let rows: Vec<_> = rows.into_iter().map(|row| PendingOutboxMessage::new(topic, row)).collect();
         let is_full = rows.len() as u64 == BATCH.unsigned_abs();
         let half_messages = rows.iter().map(async |row| {
             let message = row.message().ok_or(TxnError::UnreadableRow)?;
@@ -212,30 +211,31 @@ impl<D: Database> Relay<D> {
         batch: Vec<(&PendingOutboxMessage, UncommittedMessageGuard)>,
     ) -> Result<u64, DatabaseError> {
         let owner = MarkerGroupAndTopic { group: &self.group, topic };
-        let mut tx = self.maintenance_pool.begin(SqlTransactionPurpose::Write).await?;
-        let replication = self.replication.barrier(&mut tx, MAX_STATUS_AGE).await?;
+        let mut tx = self.pool.begin(SqlTransactionPurpose::Write).await?;
+        let replication = self.pool.barrier(&mut tx).await?;
         let mut taken = Vec::with_capacity(batch.len());
         let mut marks = Vec::with_capacity(batch.len());
         for (row, half) in batch {
-            let delete = self.maintenance_pool.dialect().delete_outbox;
-            if D::execute(&mut tx, delete, &[SqlValue::Bytes(&row.id)]).await? != 1 {
+            if !tables::outbox::delete(&mut tx, &row.id).await? {
                 continue; // Another relay was faster, and its copy is the one: this half message is cancelled.
             }
             let database = shared.database_id;
-            marks.push(MarkerInsert { id: half.id(), owner, row: MarkerRow::COMMITTED, keys: row.keys(), database });
+            let mark = MarkerInsert { id: half.id(), owner, row: MarkerRow::COMMITTED, keys: row.keys(), database };
+            marks.push(SdkWrite::Marker(mark));
             taken.push(half);
         }
         if taken.is_empty() {
-            return D::rollback(tx).await.map(|()| 0);
+            return tx.rollback().await.map(|()| 0);
         }
-        match MarkerStore::<D>::mark_all(&mut tx, &marks).await {
-            Ok(()) => {}
+        let insert_markers = writes::statements(self.pool.engine(), &marks).join("; ");
+        match tx.run_script(insert_markers).await.map_err(SqlCommitError::classify) {
+            Ok(_) => {}
             // A checkback has fenced one of them off. The next pass tries all of them again.
-            Err(MarkerInsertError::Fenced) => return D::rollback(tx).await.map(|()| 0),
-            Err(MarkerInsertError::Database(error)) => return Err(error),
+            Err(SqlCommitError::Fenced(_)) => return tx.rollback().await.map(|()| 0),
+            Err(error) => return Err(error.into()),
         }
         taken.iter_mut().for_each(UncommittedMessageGuard::leave_to_checkback);
-        let commit_outcome = marker::commit_outcome(replication.confirm_commit(D::commit(tx).await).await);
+        let commit_outcome = marker::commit_outcome(replication.confirm_commit(tx.commit().await).await);
         if let Some(verdict) = commit_outcome.verdict() {
             reach("outbox-between-commit-and-end");
             for half in &mut taken {
@@ -256,8 +256,7 @@ impl<D: Database> Relay<D> {
     async fn postpone(&self, row: &PendingOutboxMessage, topic: &str, error: &TxnError) -> Result<(), DatabaseError> {
         let pause = decision::retry_delay(row.attempts);
         tracing::error!(topic, attempts = row.attempts + 1, pause_ms = pause.as_millis() as u64, %error, "no broker takes a message of the outbox");
-        let values = [SqlValue::Number(clock::now().plus(pause).0), SqlValue::Bytes(&row.id)];
-        self.maintenance_pool.execute(self.maintenance_pool.dialect().postpone_outbox, &values).await.map(drop)
+        tables::outbox::postpone(&mut self.pool.writer(), &row.id, clock::now().plus(pause)).await
     }
 
     fn is_down(&self, topic: &str) -> bool {
@@ -271,17 +270,14 @@ impl<D: Database> Relay<D> {
 
     /// Counts the waiting rows of all topics of the group.
     async fn count(&mut self) -> Result<u64, DatabaseError> {
-        let group = [SqlValue::Bytes(self.group.as_bytes())];
-        let mut tx = self.maintenance_pool.begin(SqlTransactionPurpose::Read).await?;
+        let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
         // A connection to a demoted primary would never show a new row.
-        self.replication.refresh(&mut tx).await?;
-        let counts = D::rows::<1, 1>(&mut tx, self.maintenance_pool.dialect().count_outbox, &group).await?;
-        D::rollback(tx).await?;
-        let waiting = counts.into_iter().map(|cells| {
-            let ([topic], [rows]) = (cells.bytes, cells.numbers);
-            (String::from_utf8_lossy(&topic).into_owned(), rows.unsigned_abs())
-        });
-        self.waiting = waiting.collect();
+        match self.pool.barrier(&mut tx).await {
+            Ok(_) | Err(DatabaseError::StandbyUnavailable) => {}
+            Err(error) => return Err(error),
+        }
+        self.waiting = tables::outbox::count_by_topic(&mut tx, &self.group).await?;
+        tx.commit().await?;
         self.counted_at = Some(clock::instant());
         for (topic, rows) in self.waiting.iter().filter(|(topic, _)| !self.topics.contains(topic)) {
             if self.unrelayed_topics.insert(topic.clone()) {
@@ -301,8 +297,7 @@ impl<D: Database> Relay<D> {
             return Ok(true);
         }
         if leased.is_none() {
-            let values = [SqlValue::Bytes(self.group.as_bytes()), SqlValue::Bytes(topic.as_bytes())];
-            self.maintenance_pool.execute(self.maintenance_pool.dialect().init_lease, &values).await?;
+            tables::outbox::insert_lease(&mut self.pool.writer(), &self.group, topic).await?;
         }
         let (since, has) = (clock::instant(), self.lease(topic, LEASE_DURATION).await?);
         self.leases.insert(topic.to_owned(), has.then_some(since));
@@ -312,10 +307,8 @@ impl<D: Database> Relay<D> {
     /// Takes or renews the lease of a topic for this time. True: this instance has it.
     async fn lease(&self, topic: &str, lease: Duration) -> Result<bool, DatabaseError> {
         let now = clock::now();
-        let (holder, until) = (SqlValue::Bytes(self.holder.as_bytes()), SqlValue::Number(now.plus(lease).0));
-        let (group, topic) = (SqlValue::Bytes(self.group.as_bytes()), SqlValue::Bytes(topic.as_bytes()));
-        let latest = SqlValue::Number(now.plus(MAX_LEASE_DURATION).0);
-        let values = [holder, until, group, topic, SqlValue::Number(now.0), latest, holder];
-        Ok(self.maintenance_pool.execute(self.maintenance_pool.dialect().acquire_lease, &values).await? == 1)
+        let valid = now..now.plus(MAX_LEASE_DURATION);
+        let request = LeaseRequest { group: &self.group, topic, holder: self.holder, until: now.plus(lease), valid };
+        tables::outbox::acquire_lease(&mut self.pool.writer(), request).await
     }
 }

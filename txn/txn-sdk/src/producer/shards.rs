@@ -7,9 +7,9 @@ use futures_util::future::BoxFuture;
 use mq_client::{CheckResponse, Verdict};
 
 use super::{BuildError, CheckRequest, Checker, ProducerState, TxnError, TxnProducer, VerdictSource};
-use crate::database::{Database, MarkerGroupAndTopic};
-use crate::id::DatabaseId;
+use crate::database::{Database, SqlExecutor};
 use crate::marker::MarkerStore;
+use crate::tables::{identity, marker::MarkerGroupAndTopic};
 
 pub(super) struct Shard<C> {
     pub(super) shared: Arc<ProducerState>,
@@ -18,18 +18,18 @@ pub(super) struct Shard<C> {
 
 /// Responds to the checkbacks of the shard `index`. It needs the other shards to confirm a rollback.
 #[derive(Clone)]
-pub(super) struct ShardedChecker<D: Database> {
-    shards: Arc<[MarkerStore<D>]>,
+pub(super) struct ShardedChecker {
+    shards: Arc<[MarkerStore]>,
     index: usize,
 }
 
-impl<D: Database> ShardedChecker<D> {
-    pub(super) fn new(shards: Arc<[MarkerStore<D>]>, index: usize) -> Self {
+impl ShardedChecker {
+    pub(super) fn new(shards: Arc<[MarkerStore]>, index: usize) -> Self {
         Self { shards, index }
     }
 }
 
-impl<D: Database> Checker for ShardedChecker<D> {
+impl Checker for ShardedChecker {
     async fn verdict(&self, group: &str, request: CheckRequest) -> CheckResponse {
         let id = request.transaction_id;
         let topic = request.message.topic.clone();
@@ -71,7 +71,7 @@ impl<S: VerdictSource> TxnProducer<S> {
         &self.shards[self.chosen_shard.unwrap_or(0)].shared
     }
 
-    pub(super) fn checker(&self) -> &S::Checker {
+    pub(crate) fn checker(&self) -> &S::Checker {
         &self.shards[self.chosen_shard.unwrap_or(0)].checker
     }
 }
@@ -110,18 +110,16 @@ impl<D: Database> TxnProducer<D> {
     }
 
     /// Returns the handle for the database of the caller's transaction.
-    pub(super) async fn shard_of(&self, tx: &mut D::Handle<'_>) -> Result<Self, TxnError> {
-        let sql = self.database().dialect().database_id;
-        let rows = D::rows_in::<1, 0>(tx, sql, &[]).await.map_err(TxnError::Database)?;
-        let id = rows.first().and_then(|row| DatabaseId::from_slice(&row.bytes[0]));
+    pub(super) async fn shard_of(&self, tx: &mut dyn SqlExecutor) -> Result<Self, TxnError> {
+        let id = identity::select(tx).await.map_err(TxnError::Database)?;
         let index = self.shards.iter().position(|shard| shard.shared.database_id == id);
         index.map(|index| self.handle_for(index)).ok_or(TxnError::OtherDatabase)
     }
 }
 
-pub(super) fn validate<D: Database>(shards: &[MarkerStore<D>]) -> Result<(), BuildError> {
+pub(super) fn validate(shards: &[MarkerStore]) -> Result<(), BuildError> {
     // `publish_in` must be able to prevent a commit before it knows the shard, and that statement depends on the engine.
-    let engine = |index: usize| shards[index].database().dialect().migration_directory;
+    let engine = |index: usize| shards[index].pool().engine();
     if shards.is_empty() || (1..shards.len()).any(|index| engine(index) != engine(0)) {
         return Err(BuildError::InvalidShards);
     }

@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    marker::PhantomData,
     ops::{Deref, DerefMut},
     pin::pin,
     sync::Arc,
@@ -19,11 +20,12 @@ use super::{
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
-use crate::database::{AnyTransaction, Database, DatabaseError, UserTransaction};
+use crate::database::{Database, DatabaseError, UserTransaction};
 use crate::decision::CommitOutcome;
 use crate::failpoints::{during, reach};
 use crate::id::TransactionId;
 use crate::marker;
+use crate::tables::writes;
 
 /// Calls of `publish` in one transaction. Each adds a row to the commit, and a half message that waits for it.
 pub(super) const MAX_PUBLICATIONS: usize = 1000;
@@ -39,13 +41,14 @@ const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(100);
 /// cancelled.
 #[must_use = "dropped, it is rolled back"]
 pub struct Transaction<D: Database> {
-    work: UserTransaction<D>,
+    work: UserTransaction,
     publications: Vec<Publication>,
     /// The first error of `publish`. It prevents the commit.
     publish_error: Option<String>,
     /// `None`: the transaction belongs to a consumer whose inbox has no producer.
     shared: Option<Arc<ProducerState>>,
     crash_points: &'static CommitCrashPoints,
+    database: PhantomData<D>,
 }
 
 /// The names of the crash points of a commit.
@@ -74,7 +77,7 @@ impl<D: Database> TxnProducer<D> {
         self.require_shard()?;
         self.shared().ensure_running()?;
         // The futures of the database are boxed: they would make those of every caller some 10 KiB larger.
-        let work = Box::pin(self.checker().begin(&[])).await?;
+        let work = Box::pin(UserTransaction::begin(self.pool(), &[])).await?;
         Ok(self.transaction(work, Vec::new()))
     }
 
@@ -96,9 +99,9 @@ impl<D: Database> TxnProducer<D> {
             publication.prepare(self.shared().send_timeout).await?;
         }
         let writes_now = publication.knows_writes();
-        let writes = if writes_now { publication.writes(false) } else { Vec::new() };
-        let begun = Box::pin(self.checker().begin(&writes)).await;
-        drop(writes);
+        let first =
+            if writes_now { writes::statements(self.pool().engine(), &publication.writes(false)) } else { Vec::new() };
+        let begun = Box::pin(UserTransaction::begin(self.pool(), &first)).await;
         let work = begun.inspect_err(|_| publication.reject())?;
         if writes_now {
             publication.set_written();
@@ -107,21 +110,29 @@ impl<D: Database> TxnProducer<D> {
         Ok(self.transaction(work, vec![publication]))
     }
 
-    fn transaction(&self, work: UserTransaction<D>, publications: Vec<Publication>) -> Transaction<D> {
+    fn transaction(&self, work: UserTransaction, publications: Vec<Publication>) -> Transaction<D> {
         Transaction {
             work,
             publications,
             publish_error: None,
             shared: Some(self.shared().clone()),
             crash_points: &PRODUCER_CRASH_POINTS,
+            database: PhantomData,
         }
     }
 }
 
 impl<D: Database> Transaction<D> {
     /// Wraps the transaction of a delivery.
-    pub(crate) fn for_handler(work: UserTransaction<D>, shared: Option<Arc<ProducerState>>) -> Self {
-        Self { work, publications: Vec::new(), publish_error: None, shared, crash_points: &HANDLER_CRASH_POINTS }
+    pub(crate) fn for_handler(work: UserTransaction, shared: Option<Arc<ProducerState>>) -> Self {
+        Self {
+            work,
+            publications: Vec::new(),
+            publish_error: None,
+            shared,
+            crash_points: &HANDLER_CRASH_POINTS,
+            database: PhantomData,
+        }
     }
 
     /// Publishes `messages` if and only if this transaction commits. It does not wait: the half messages travel while your
@@ -178,7 +189,7 @@ impl<D: Database> Transaction<D> {
     ///   the commit, or a [`publish`](Self::publish) has failed.
     /// * [`CommitError::InDoubt`]: the transaction may have committed. Look at your rows before you try again.
     pub async fn commit(self) -> Result<Vec<PublishReceipt>, CommitError> {
-        let Self { work, publications, publish_error, shared, crash_points } = self;
+        let Self { work, publications, publish_error, shared, crash_points, .. } = self;
         if let Some(error) = publish_error {
             Box::pin(roll_back(work)).await;
             return Err(CommitError::RolledBack(TxnError::PublishFailed(error)));
@@ -225,26 +236,25 @@ impl<D: Database> Transaction<D> {
     }
 }
 
-async fn roll_back<D: Database>(work: UserTransaction<D>) {
+async fn roll_back(work: UserTransaction) {
     if let Err(error) = work.rollback().await {
         tracing::debug!(%error, "rolled back by closing the connection");
     }
 }
 
 /// A commit with messages. It runs as a task, so that its caller cannot cancel it between the commit and the verdicts.
-struct PendingCommit<D: Database> {
-    work: UserTransaction<D>,
+struct PendingCommit {
+    work: UserTransaction,
     publications: Vec<Publication>,
     shared: Arc<ProducerState>,
     crash_points: &'static CommitCrashPoints,
 }
 
-impl<D: Database> PendingCommit<D> {
+impl PendingCommit {
     /// Sends the ordered half messages, and waits until all half messages are stored.
     async fn prepare(&mut self) -> Result<(), TxnError> {
         let Self { work, publications, shared, .. } = self;
-        let tx = AnyTransaction::Sdk(&mut work.tx);
-        let linked = order::lock_and_send(tx, work.pool.order_rows(), shared, publications).await;
+        let linked = order::lock_and_send(&mut work.tx, &work.pool, shared, publications).await;
         linked.inspect_err(|_| publications.iter_mut().for_each(Publication::reject))?;
         try_join_all(publications.iter_mut().map(|publication| publication.prepare(publication.wait_limit()))).await?;
         Ok(())
@@ -261,7 +271,7 @@ impl<D: Database> PendingCommit<D> {
         }
         reach("txn-after-rows");
         let writes: Vec<_> = publications.iter().flat_map(|publication| publication.writes(false)).collect();
-        let statements = work.statements(&writes);
+        let statements = writes::statements(work.pool.engine(), &writes);
         drop(writes);
         let mut guards: Vec<_> = publications.iter_mut().filter_map(Publication::take_guard).collect();
         let outcome = marker::commit_outcome(during(crash_points.commit_sent, work.commit(&statements)).await);
@@ -310,13 +320,13 @@ impl<D: Database> Deref for Transaction<D> {
     type Target = D::Connection;
 
     fn deref(&self) -> &D::Connection {
-        D::connection(&self.work.tx)
+        self.work.tx.downcast::<D>()
     }
 }
 
 impl<D: Database> DerefMut for Transaction<D> {
     fn deref_mut(&mut self) -> &mut D::Connection {
-        D::connection_mut(&mut self.work.tx)
+        self.work.tx.downcast_mut::<D>()
     }
 }
 

@@ -23,12 +23,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::half::UncommittedMessageGuard;
 use crate::clock;
-use crate::database::{Database, DatabaseError, MarkerGroupAndTopic, with_timeout};
+use crate::database::{DatabaseError, with_timeout};
 use crate::decision::{self, MarkerRow};
 use crate::failpoints::reach;
 use crate::id::TransactionId;
 use crate::marker::{FenceOutcome, MarkerStore};
 use crate::metrics::MarkerReadCounters;
+use crate::tables::marker::MarkerGroupAndTopic;
 
 /// The longest time between two looks for one marker. Below it, the time is a quarter of the marker's age.
 const MAX_LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -260,22 +261,20 @@ impl<W: VerdictWaiter> WatchList<W> {
 }
 
 /// Finds the verdicts for the transactions of a [`WatchList`].
-pub(crate) struct MarkerWatcher<D: Database, W = UncommittedMessageGuard> {
+pub(crate) struct MarkerWatcher<W = UncommittedMessageGuard> {
     list: Arc<WatchList<W>>,
-    markers: MarkerStore<D>,
+    markers: MarkerStore,
 }
 
-impl<D: Database, W> Clone for MarkerWatcher<D, W> {
+impl<W> Clone for MarkerWatcher<W> {
     fn clone(&self) -> Self {
         Self { list: self.list.clone(), markers: self.markers.clone() }
     }
 }
 
-impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
-    /// The watcher has a connection for its looks and one for each tombstone, so that a tombstone that waits delays neither
-    /// a look nor a checkback.
-    pub(crate) fn new(list: Arc<WatchList<W>>, markers: &MarkerStore<D>) -> Self {
-        Self { list, markers: markers.with_own_connections(1 + u32::from(W::CONCURRENT_FENCES)) }
+impl<W: VerdictWaiter> MarkerWatcher<W> {
+    pub(crate) fn new(list: Arc<WatchList<W>>, markers: &MarkerStore) -> Self {
+        Self { list, markers: markers.clone() }
     }
 
     pub(crate) async fn run_until(self, stopped: CancellationToken) {
@@ -365,7 +364,7 @@ impl<D: Database, W: VerdictWaiter> MarkerWatcher<D, W> {
         match with_timeout(self.markers.fence(id, owner)).await {
             Ok(FenceOutcome::Inserted | FenceOutcome::NotInserted) => {}
             Ok(FenceOutcome::BeforeHorizon) => self.leave_to_checkback(id).await,
-            Err(error) if !self.markers.is_transient(&error) => {
+            Err(error) if !(error.is_lock_timeout() || error.is_conflict() || error.is_outage()) => {
                 tracing::warn!(%id, %error, "no tombstone could be inserted, so the half message stays open");
             }
             Err(error) => tracing::debug!(%id, %error, "no tombstone was inserted: the transaction may still be open"),

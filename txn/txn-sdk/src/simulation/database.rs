@@ -4,10 +4,11 @@
 //!
 //! The database outlives simulated processes. The open transactions of a crashed process are rolled back.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::io;
+use std::marker::PhantomData;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_executor::block_on;
 use futures_util::future::BoxFuture;
@@ -16,8 +17,8 @@ use tokio::task::{unconstrained, yield_now};
 
 use super::StepFuture;
 use crate::database::{
-    ConnectionLease, Database, DatabaseError, DriverPool, RowColumns, Session, SqlCommitError, SqlOutput, SqlRequest,
-    SqlTransactionPurpose, SqlValue, sealed,
+    ConnectionLease, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Session,
+    SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, SqlTransaction, SqlTransactionPurpose,
 };
 
 /// What a service's transaction is about to do, or has done.
@@ -48,27 +49,23 @@ pub trait StepObserver: Send + Sync + 'static {
 }
 
 /// A database transaction, until it ends or its process dies.
-type OpenDbTransactionCell<D> = Mutex<Option<<D as Database>::Tx>>;
+type OpenDbTransactionCell = Mutex<Option<SqlTransaction>>;
 
 /// A database as one process uses it.
+#[derive(Clone)]
 pub struct ObservedDatabase<D: Database> {
     database: D,
     observer: Arc<dyn StepObserver>,
-    open: Arc<Mutex<Vec<Weak<OpenDbTransactionCell<D>>>>>,
+    open: Arc<Mutex<Vec<Weak<OpenDbTransactionCell>>>>,
 }
 
 /// A transaction of an [`ObservedDatabase`].
 pub struct ObservedTx<D: Database> {
-    slot: Arc<OpenDbTransactionCell<D>>,
+    slot: Arc<OpenDbTransactionCell>,
     session: Session,
     /// Watches the steps of the user's transactions. `None` for the SDK's own.
     observer: Option<Arc<dyn StepObserver>>,
-}
-
-impl<D: Database> Clone for ObservedDatabase<D> {
-    fn clone(&self) -> Self {
-        Self { database: self.database.clone(), observer: self.observer.clone(), open: self.open.clone() }
-    }
+    database: PhantomData<D>,
 }
 
 impl<D: Database> ObservedDatabase<D> {
@@ -77,7 +74,7 @@ impl<D: Database> ObservedDatabase<D> {
         Self { database, observer, open: Arc::default() }
     }
 
-    fn register(&self, slot: &Arc<OpenDbTransactionCell<D>>) {
+    fn register(&self, slot: &Arc<OpenDbTransactionCell>) {
         let mut open = self.open.lock();
         open.retain(|slot| slot.strong_count() > 0);
         open.push(Arc::downgrade(slot));
@@ -86,7 +83,7 @@ impl<D: Database> ObservedDatabase<D> {
     /// Simulates a crash of the process: its open transactions are rolled back.
     pub fn crash(&self) {
         for slot in self.open.lock().drain(..) {
-            roll_back::<D>(slot.upgrade().and_then(|slot| slot.lock().take()));
+            roll_back(slot.upgrade().and_then(|slot| slot.lock().take()));
         }
     }
 }
@@ -123,12 +120,10 @@ impl Drop for RunningBegin {
     }
 }
 
-fn roll_back<D: Database>(tx: Option<D::Tx>) {
-    let Some(mut tx) = tx else { return };
-    // If SQLite has ended the transaction already, the savepoint opens one. After a failed rollback the pool would close
-    // the connection in the background, and the file's locks would depend on real time.
-    let _ = run_to_completion(D::run_sql(&mut tx, "SAVEPOINT simulation"));
-    let _ = run_to_completion(D::rollback(tx));
+fn roll_back(tx: Option<SqlTransaction>) {
+    if let Some(tx) = tx {
+        let _ = run_to_completion(tx.rollback());
+    }
 }
 
 fn injected_error() -> DatabaseError {
@@ -151,7 +146,7 @@ impl<D: Database> ObservedTx<D> {
     {
         self.before(TransactionStep::Effect).await.map_err(|error| error.to_string())?;
         match self.slot.lock().as_mut() {
-            Some(tx) => run_to_completion(work(D::connection_mut(tx))).map_err(|error| error.to_string())?,
+            Some(tx) => run_to_completion(work(tx.downcast_mut::<D>())).map_err(|error| error.to_string())?,
             None => return Err(injected_error().to_string()),
         }
         self.after(TransactionStep::Effect).await.map_err(|error| error.to_string())
@@ -174,77 +169,68 @@ impl<D: Database> ObservedTx<D> {
 
 impl<D: Database> Drop for ObservedTx<D> {
     fn drop(&mut self) {
-        roll_back::<D>(self.slot.lock().take());
+        roll_back(self.slot.lock().take());
     }
 }
 
-impl<D: Database> sealed::Sealed for ObservedDatabase<D> {}
-
 impl<D: Database> Database for ObservedDatabase<D> {
-    type Tx = ObservedTx<D>;
     type Connection = ObservedTx<D>;
     type Handle<'t> = &'t mut ObservedTx<D>;
-    /// Zero, because the holder of the writer's permit makes no progress while the simulation runs another task.
-    const WRITER_TIMEOUT: Duration = Duration::ZERO;
-    const COMBINES_STATEMENTS: bool = false;
+}
 
+impl<D: Database> DatabaseAdapter for ObservedDatabase<D> {
     fn driver_pool(&self) -> Option<DriverPool> {
         self.database.driver_pool()
     }
 
-    async fn wrap(
-        &self,
+    fn wrap<'a>(
+        &'a self,
         purpose: SqlTransactionPurpose,
-        begin: BoxFuture<'_, Result<ConnectionLease, DatabaseError>>,
-    ) -> Result<ObservedTx<D>, DatabaseError> {
-        let observer = (purpose == SqlTransactionPurpose::User).then(|| self.observer.clone());
-        if let Some(observer) = &observer {
-            observer.before(TransactionStep::Begin).await.map_err(|InjectedFailure| injected_error())?;
-        }
-        let running = RunningBegin::start();
-        // The other tasks run first, however fast the database is.
-        yield_now().await;
-        let begun = self.database.wrap(purpose, begin).await?;
-        drop(running);
-        let tx = ObservedTx { session: D::session(&begun).clone(), slot: Arc::new(Mutex::new(Some(begun))), observer };
-        self.register(&tx.slot);
-        tx.after(TransactionStep::Begin).await?;
-        Ok(tx)
+        begin: SqlFuture<'a, ConnectionLease>,
+    ) -> SqlFuture<'a, SqlTransaction> {
+        Box::pin(async move {
+            let observer = (purpose == SqlTransactionPurpose::User).then(|| self.observer.clone());
+            if let Some(observer) = &observer {
+                observer.before(TransactionStep::Begin).await.map_err(|InjectedFailure| injected_error())?;
+            }
+            let running = RunningBegin::start();
+            // The other tasks run first, however fast the database is.
+            yield_now().await;
+            let begun = self.database.wrap(purpose, begin).await?;
+            drop(running);
+            let tx = ObservedTx {
+                session: begun.session().clone(),
+                slot: Arc::new(Mutex::new(Some(begun))),
+                observer,
+                database: PhantomData::<D>,
+            };
+            self.register(&tx.slot);
+            tx.after(TransactionStep::Begin).await?;
+            Ok(Box::new(tx) as SqlTransaction)
+        })
     }
 
-    fn session(tx: &ObservedTx<D>) -> &Session {
-        &tx.session
-    }
-
-    fn connection(tx: &ObservedTx<D>) -> &ObservedTx<D> {
-        tx
-    }
-
-    fn connection_mut(tx: &mut ObservedTx<D>) -> &mut ObservedTx<D> {
-        tx
-    }
-
-    fn has_begun(_: &Self::Handle<'_>) -> bool {
+    fn is_simulated(&self) -> bool {
         true
     }
+}
 
-    fn run_sql_in<'h>(tx: &'h mut Self::Handle<'_>, sql: String) -> BoxFuture<'h, Result<(), DatabaseError>> {
-        let tx: &mut ObservedTx<D> = tx;
-        Box::pin(async move { Self::run_sql(tx, &sql).await })
+impl<D: Database> SqlExecutor for &mut ObservedTx<D> {
+    fn engine(&self) -> Engine {
+        self.session.engine()
     }
 
-    fn rows_in<'h, const B: usize, const N: usize>(
-        tx: &'h mut Self::Handle<'_>,
-        sql: &'h str,
-        values: &'h [SqlValue<'h>],
-    ) -> BoxFuture<'h, Result<Vec<RowColumns<B, N>>, DatabaseError>> {
-        Box::pin(Self::rows(tx, sql, values))
+    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
+        (**self).run(request)
+    }
+}
+
+impl<D: Database> SqlExecutor for ObservedTx<D> {
+    fn engine(&self) -> Engine {
+        self.session.engine()
     }
 
-    fn run_request<'r>(
-        tx: &'r mut Self::Tx,
-        request: SqlRequest<'r>,
-    ) -> BoxFuture<'r, Result<SqlOutput, DatabaseError>> {
+    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
         let step = match &request {
             SqlRequest::Script(sql) => sql.contains("checkback_marker").then_some(TransactionStep::Marker),
             SqlRequest::Statement(sql, _) => {
@@ -253,30 +239,45 @@ impl<D: Database> Database for ObservedDatabase<D> {
         };
         Box::pin(async move {
             if let Some(step) = step {
-                tx.before(step).await?;
+                self.before(step).await?;
             }
-            let output =
-                run_to_completion(D::run_request(tx.slot.lock().as_mut().ok_or_else(injected_error)?, request))?;
+            let output = run_to_completion(self.slot.lock().as_mut().ok_or_else(injected_error)?.run(request))?;
             if let Some(step) = step {
-                tx.after(step).await?;
+                self.after(step).await?;
             }
             Ok(output)
         })
     }
+}
 
-    async fn commit_with(tx: ObservedTx<D>, last: &[&str]) -> Result<(), SqlCommitError> {
-        tx.before(TransactionStep::Commit).await.map_err(SqlCommitError::Unknown)?;
-        let inner = tx.slot.lock().take();
-        let committed = match inner {
-            Some(tx) => run_to_completion(D::commit_with(tx, last)),
-            None => Err(SqlCommitError::Unknown(injected_error())),
-        };
-        tx.after(TransactionStep::Commit).await.map_err(SqlCommitError::Unknown)?;
-        committed
+impl<D: Database> OpenTransaction for ObservedTx<D> {
+    fn session(&self) -> &Session {
+        &self.session
     }
 
-    async fn rollback(tx: ObservedTx<D>) -> Result<(), DatabaseError> {
-        let inner = tx.slot.lock().take();
-        inner.map_or(Ok(()), |tx| run_to_completion(D::rollback(tx)))
+    fn connection(&self) -> &dyn Any {
+        self
+    }
+
+    fn connection_mut(&mut self) -> &mut dyn Any {
+        self
+    }
+
+    fn commit(self: Box<Self>) -> BoxFuture<'static, Result<(), SqlCommitError>> {
+        Box::pin(async move {
+            self.before(TransactionStep::Commit).await.map_err(SqlCommitError::Unknown)?;
+            let inner = self.slot.lock().take();
+            let committed = match inner {
+                Some(tx) => run_to_completion(tx.commit()),
+                None => Err(SqlCommitError::Unknown(injected_error())),
+            };
+            self.after(TransactionStep::Commit).await.map_err(SqlCommitError::Unknown)?;
+            committed
+        })
+    }
+
+    fn rollback(self: Box<Self>) -> SqlFuture<'static, ()> {
+        let inner = self.slot.lock().take();
+        Box::pin(std::future::ready(inner.map_or(Ok(()), |tx| run_to_completion(tx.rollback()))))
     }
 }

@@ -9,18 +9,46 @@ use std::sync::Arc;
 use mq_client::{CheckResponse, TransactionCheck};
 use tokio::sync::Mutex;
 
-use crate::cleanup::RowCleaner;
+pub use crate::cleanup::RowCleaner;
 pub use crate::clock::simulated::{SimulatedTime, set_time};
-use crate::database::{Database, DatabaseError};
-use crate::marker::MarkerOptions;
+use crate::database::{Database, DatabaseError, SdkPool, UserTransaction};
+use crate::decision::MarkerRow;
+use crate::id::TransactionId;
+use crate::marker::{MarkerOptions, MarkerStore};
 use crate::outbox::OutboxOptions;
 use crate::producer::simulated_transport::Producer;
 pub use crate::producer::simulated_transport::{SimulatedBroker, StepFuture};
-use crate::producer::{MarkerWatcher, Relay, TxnProducer};
+use crate::producer::{MarkerWatcher, Relay, Transaction, TxnError, TxnProducer};
+use crate::tables::{
+    marker::MarkerGroupAndTopic,
+    writes::{self, MarkerInsert, SdkWrite},
+};
 pub use database::{
     InjectedFailure, ObservedDatabase, ObservedTx, StepObserver, TransactionStep, is_beginning_transaction,
     run_to_completion,
 };
+
+/// Begins a transaction that has no producer, and writes a marker in it if one is given.
+///
+/// # Errors
+///
+/// [`TxnError::Fenced`] if a checkback has written the tombstone of this id, or [`TxnError::Database`].
+pub async fn begin<D: Database>(
+    database: &D,
+    marker: Option<(TransactionId, MarkerGroupAndTopic<'_>)>,
+) -> Result<Transaction<D>, TxnError> {
+    let pool = SdkPool::new(database).map_err(TxnError::Database)?;
+    let marker =
+        marker.map(|(id, owner)| MarkerInsert { id, owner, row: MarkerRow::COMMITTED, keys: "", database: None });
+    let first = writes::statements(pool.engine(), marker.map(SdkWrite::Marker).as_slice());
+    Ok(Transaction::for_handler(Box::pin(UserTransaction::begin(&pool, &first)).await?, None))
+}
+
+/// Returns the cleaner of these markers, whose rounds the caller runs.
+#[must_use]
+pub fn cleaner(markers: &MarkerStore) -> RowCleaner {
+    markers.cleaner()
+}
 
 impl<D: Database> TxnProducer<D> {
     /// A producer as the builder makes it, but for the network.
@@ -41,9 +69,9 @@ impl<D: Database> TxnProducer<D> {
     }
 
     /// Returns the producer's background tasks, which the simulation runs step by step.
-    pub fn background_tasks(&self) -> BackgroundTasks<D> {
+    pub fn background_tasks(&self) -> BackgroundTasks {
         BackgroundTasks {
-            cleaner: Arc::new(Mutex::new(self.cleaner())),
+            cleaner: Arc::new(Mutex::new(cleaner(self.checker()))),
             relay: Arc::new(Mutex::new(self.new_relay())),
             watcher: self.new_watcher(),
         }
@@ -55,7 +83,7 @@ impl<D: Database> TxnProducer<D> {
     ///
     /// Fails as [`MarkerStore::clean`](crate::MarkerStore::clean) does.
     pub async fn run_cleanup(&self) -> Result<u64, DatabaseError> {
-        self.clean(crate::clock::now()).await
+        self.checker().clean(crate::clock::now()).await
     }
 
     /// Responds to a checkback.
@@ -66,13 +94,13 @@ impl<D: Database> TxnProducer<D> {
 
 /// A producer's cleaner, relay and marker watcher. Each does one thing at a time.
 #[derive(Clone)]
-pub struct BackgroundTasks<D: Database> {
-    cleaner: Arc<Mutex<RowCleaner<D>>>,
-    relay: Arc<Mutex<Relay<D>>>,
-    watcher: MarkerWatcher<D>,
+pub struct BackgroundTasks {
+    cleaner: Arc<Mutex<RowCleaner>>,
+    relay: Arc<Mutex<Relay>>,
+    watcher: MarkerWatcher,
 }
 
-impl<D: Database> BackgroundTasks<D> {
+impl BackgroundTasks {
     /// Runs one clean-up, which does not trust the wall clock. Returns the number of deleted rows.
     ///
     /// # Errors

@@ -37,7 +37,7 @@ const OWNER: MarkerGroupAndTopic<'static> = MarkerGroupAndTopic { group: "orders
 struct Service {
     cluster: Cluster,
     pool: MySqlPool,
-    markers: MarkerStore<MySqlPool>,
+    markers: MarkerStore,
     sender: Producer,
 }
 
@@ -138,7 +138,7 @@ async fn start_group_replication() -> [DatabaseServer; 2] {
     members
 }
 
-async fn open_markers(pool: MySqlPool) -> MarkerStore<MySqlPool> {
+async fn open_markers(pool: MySqlPool) -> MarkerStore {
     Box::pin(MarkerStore::open(pool, OWNER.group, MarkerOptions::default())).await.unwrap()
 }
 

@@ -8,11 +8,11 @@ use crate::{
     producer::{INSERT_ORDER, message, producer},
 };
 
-/// Nobody looks whether they still live.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_that_died_between_two_transactions_is_replaced() {
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(DatabaseEngine::Postgres).await);
-    let txn = producer(&broker, file.open::<sqlx::PgPool>().await, Duration::ZERO).await;
+    let pool = sqlx::postgres::PgPoolOptions::new().test_before_acquire(false).connect(file.url()).await.unwrap();
+    let txn = producer(&broker, pool, Duration::ZERO).await;
     for round in 0..3 {
         let mut tx = txn.begin_with(message()).await.unwrap();
         let process: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut *tx).await.unwrap();

@@ -20,7 +20,7 @@ enum ServiceError {
 
 type ErrorWrapper = fn(sqlx::Error) -> Error;
 
-const WRAPPERS: [(&str, ErrorWrapper); 10] = [
+const WRAPPERS: [(&str, ErrorWrapper); 11] = [
     ("sqlx", Error::new),
     ("context", |error| Error::new(error).context("cannot book")),
     ("source", |error| ServiceError::Booking(error).into()),
@@ -29,6 +29,7 @@ const WRAPPERS: [(&str, ErrorWrapper); 10] = [
     ("sea-orm", |error| sea_orm_error(error).into()),
     ("sea-orm with context", |error| Error::new(sea_orm_error(error)).context("cannot book")),
     ("sea-orm's savepoint", |error| TransactionError::Transaction(sea_orm_error(error)).into()),
+    ("savepoint with anyhow", |error| TransactionError::Transaction(Error::new(sea_orm_error(error))).into()),
     ("transparent sea-orm", |error| ServiceError::SeaOrm(sea_orm_error(error)).into()),
     ("transparent SDK", |error| ServiceError::Sdk(TxnError::Database(error.into())).into()),
 ];

@@ -28,7 +28,8 @@ on_all_databases!(
     failed_deliveries_leave_nothing_and_may_come_again,
     delivery_is_retried_when_the_handler_lost_its_transaction,
     messages_are_distinguished_by_group_topic_tag_and_key,
-    the_longest_names_and_keys_are_kept_whole,
+    long_keys_that_differ_at_their_end_are_different,
+    row_matches_the_vectors_of_the_contract,
     the_key_function_chooses,
     each_group_forgets_its_own_messages_in_its_own_time,
     a_consumer_can_be_spawned,
@@ -362,12 +363,11 @@ async fn delivery_is_retried_when_the_handler_lost_its_transaction<D: TestDataba
     assert_eq!((file.orders().await, attempts.load(Ordering::Relaxed)), (1, 2));
 }
 
-/// Up to the limit all of it counts: nothing is cut, no index is too small.
-async fn the_longest_names_and_keys_are_kept_whole<D: TestDatabase>(engine: DatabaseEngine) {
+async fn long_keys_that_differ_at_their_end_are_different<D: TestDatabase>(engine: DatabaseEngine) {
     use rand::{RngExt, SeedableRng, distr::Alphanumeric, rngs::StdRng};
     let mut random = StdRng::seed_from_u64(5).sample_iter(Alphanumeric).map(char::from); // nothing to compress
     let mut text = |bytes: usize| random.by_ref().take(bytes).collect::<String>();
-    let (group, topic, tag, key) = (text(255), text(255), text(1024), text(1023));
+    let (group, topic, tag, key) = (text(255), text(255), text(4000), text(4000));
     let file = ScratchDatabase::with_orders(engine).await;
     let consumer = Consumer::builder("127.0.0.1:1")
         .group(group)
@@ -380,8 +380,27 @@ async fn the_longest_names_and_keys_are_kept_whole<D: TestDatabase>(engine: Data
         let delivery = message(&topic, &[("TAGS", &tag), ("KEYS", &keys), ("UNIQ_KEY", last)], "1");
         assert_eq!(consumer.deliver(delivery).await, expected, "{last}");
     }
-    let longer = message(&topic, &[("TAGS", &format!("{tag}x")), ("KEYS", "k")], "1");
-    assert!(matches!(consumer.deliver(longer).await, DeliveryResult::RetryLater(_)));
+}
+
+async fn row_matches_the_vectors_of_the_contract<D: TestDatabase>(engine: DatabaseEngine) {
+    let contract = include_str!("../../../../docs/reference/sql-contract.md");
+    let table = contract.lines().skip_while(|line| !line.starts_with("| id | business key |")).skip(2);
+    let vectors: Vec<_> = table.take_while(|line| !line.is_empty()).collect();
+    assert_eq!(vectors.len(), 6);
+    let file = ScratchDatabase::with_orders(engine).await;
+    let inbox = Inbox::new(file.open::<D>().await);
+    inbox.prepare().await.unwrap();
+    for vector in vectors {
+        let cells: Vec<_> = vector.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
+        let [_, id, key, row_key, _] = cells[..] else { panic!("{vector}") };
+        let key = if key == "none" { DedupeKey::Message } else { DedupeKey::by(|_| Some(key.to_owned())) };
+        let consumer = Consumer::builder("127.0.0.1:1").group("points").inbox(inbox.clone().dedupe_by(key));
+        let delivery = message("PAID", &[("UNIQ_KEY", id), ("TAGS", "card"), ("KEYS", "a b")], "123456789");
+        assert_eq!(consumer.on("PAID", async |_, _: Msg<u64>| Ok(())).deliver(delivery).await, DeliveryResult::Done);
+        let rows = file.rows("SELECT row_key FROM checkback_inbox WHERE subscription_id = 4992809862300260070").await;
+        assert_eq!(hex::encode(rows[0].try_get_by_index::<Vec<u8>>(0).unwrap()), row_key);
+        file.run("DELETE FROM checkback_inbox").await;
+    }
 }
 
 async fn the_key_function_chooses<D: TestDatabase>(engine: DatabaseEngine) {

@@ -14,9 +14,13 @@ use crate::{
 };
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
+/// The `subscription_id` of the groups `red-packet` and `b` with the topic `PAID`.
+const SUBSCRIPTION: i64 = 923_763_755_944_859_366;
+const SUBSCRIPTION_OF_B: i64 = 4_477_677_639_506_155_238;
 
 on_all_databases!(
     forgotten_message_is_rejected_unless_an_operator_allows_it,
+    timer_of_thirty_days_takes_effect_once_beside_short_delays,
     group_that_is_a_month_behind_loses_nothing,
     row_stays_for_a_younger_message_with_its_business_key,
     clock_of_a_sender_cannot_push_the_horizon_ahead,
@@ -81,6 +85,68 @@ async fn forgotten_message_is_rejected_unless_an_operator_allows_it<D: TestDatab
     assert_eq!(consumer.deliver(old.clone()).await, DeliveryResult::Done);
     assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 0);
     assert_eq!(consumer.deliver(old).await, DeliveryResult::Duplicate);
+}
+
+async fn timer_of_thirty_days_takes_effect_once_beside_short_delays<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    let delayed = |seconds: u64| Message::new("PAID", "1").delay_from_commit(Duration::from_secs(seconds));
+    for days_ago in [11, 6] {
+        assert_eq!(consumer.deliver(sent(delayed(1), days_ago)).await, DeliveryResult::Done);
+        age_rows(&file, 5).await;
+    }
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1);
+
+    let timer = sent(delayed(30 * 24 * 3600), 30);
+    assert_eq!(consumer.deliver(timer.clone()).await, DeliveryResult::Done);
+    assert_eq!(consumer.deliver(timer).await, DeliveryResult::Duplicate);
+    assert_too_old(&consumer.deliver(sent(delayed(30 * 24 * 3600), 45)).await);
+}
+
+mod on_one_engine {
+    crate::databases::column!(mariadb, sqlx::MySqlPool, MariaDb, cleanup_does_not_block_the_inserts_of_another_group);
+    crate::databases::column!(postgres, sqlx::PgPool, Postgres, metric_shows_for_how_long_the_oldest_row_is_due);
+}
+
+async fn cleanup_does_not_block_the_inserts_of_another_group<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    for days_ago in [20, 10] {
+        assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done);
+        age_rows(&file, 10).await;
+    }
+    file.run("CREATE TRIGGER pause AFTER DELETE ON checkback_inbox FOR EACH ROW DO GET_LOCK(DATABASE(), 600)").await;
+    let pause = file.lock("DO GET_LOCK(DATABASE(), 0)").await;
+    let insert = async {
+        let paused =
+            "SELECT count(*) FROM information_schema.processlist WHERE db = DATABASE() AND state = 'User lock'";
+        eventually("the clean-up holds its locks", async || file.count(paused).await == 1).await;
+        file.run(
+            "SET STATEMENT innodb_lock_wait_timeout = 0 FOR INSERT INTO checkback_inbox VALUES (1, 1, 1, 'k', NULL)",
+        )
+        .await;
+        sea_orm::ConnectionTrait::execute_unprepared(&pause, "DO RELEASE_LOCK(DATABASE())").await.unwrap();
+    };
+    assert_eq!(tokio::join!(Box::pin(consumer.clean(mq_client::now())), Box::pin(insert)).0.unwrap(), 1);
+}
+
+async fn metric_shows_for_how_long_the_oldest_row_is_due<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    for days_ago in [20, 10] {
+        assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done);
+        age_rows(&file, 10).await;
+    }
+    let due_hours = || sample(&consumer.counters().samples(), "inbox_oldest_due_row_seconds", None) / 3600;
+    let lock = file.lock("LOCK TABLE checkback_inbox IN SHARE MODE").await;
+    let observation = async {
+        // The cutoff is 3.5 days before the newer row.
+        eventually("the row is due for 6.5 days", async || (155..=156).contains(&due_hours())).await;
+        lock.rollback().await.unwrap();
+    };
+    let cleanup = eventually("the clean-up", async || consumer.clean(mq_client::now()).await);
+    assert_eq!(tokio::join!(Box::pin(cleanup), observation).0, 1);
+    assert_eq!(due_hours(), 0);
 }
 
 async fn group_that_is_a_month_behind_loses_nothing<D: TestDatabase>(engine: DatabaseEngine) {
@@ -153,7 +219,7 @@ async fn cleanup_does_not_wait_for_an_open_handler<D: TestDatabase>(engine: Data
     let file = ScratchDatabase::with_orders(engine).await;
     let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
     let insert = |rows: &str| format!("INSERT INTO checkback_inbox VALUES {rows}").leak();
-    let row = |key: u32, time: i64| format!("('red-packet', 'PAID', '', '{key}', '', 0, {time}, {time})");
+    let row = |key: u32, time: i64| format!("({SUBSCRIPTION}, {time}, {time}, '{key}', NULL)");
     // Nearly all rows are due, so the optimizer prefers a scan of the primary key.
     let due: Vec<_> = (0..1200).map(|key| row(key, 1)).collect();
     file.run(insert(&due.join(", "))).await;
@@ -181,9 +247,9 @@ async fn checker_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine:
         }
         let options = CheckedDatabaseOptions { consumer_groups, ..Default::default() };
         let checker = Box::pin(TxnChecker::start("", database, options)).await.unwrap();
-        let horizons = "SELECT consumer_group FROM checkback_inbox_horizon ORDER BY consumer_group";
+        let horizons = "SELECT subscription_id FROM checkback_inbox_horizon ORDER BY subscription_id DESC";
         eventually("a horizon is raised", async || !file.rows(horizons).await.is_empty()).await;
-        assert_eq!(file.rows(horizons).await[0].try_get_by_index::<Vec<u8>>(0).unwrap(), b"b");
+        assert_eq!(file.count(horizons).await, SUBSCRIPTION_OF_B);
         checker.shutdown().await;
     }
 }
@@ -199,12 +265,14 @@ async fn cleanup_reads_each_row_a_constant_number_of_times<D: TestDatabase>(engi
     let server = DatabaseServer::start(kind, &[]).unwrap();
     let file = ScratchDatabase::at(engine, server.url(None)).await;
     let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
-    let row = |time: i64| format!("('red-packet', 'topic-{}', '', '{time}', '', 0, {time}, {time})", time % 2);
+    let row = |time: i64| format!("({}, {time}, {time}, '{time}', NULL)", SUBSCRIPTION + time % 2);
     let rows: Vec<_> = (1..=ROWS).chain([30 * DAY_MS]).map(row).collect();
     file.run(format!("INSERT INTO checkback_inbox VALUES {}", rows.join(", ")).leak()).await;
     file.run(analyze).await;
 
     assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), ROWS as u64);
+    // A session of PostgreSQL reports its counters when it ends.
+    drop(consumer);
     let reads = if engine == DatabaseEngine::Postgres {
         let deleted = "SELECT n_tup_del FROM pg_stat_user_tables WHERE relname = 'checkback_inbox'";
         eventually("the server has counted the clean-up", async || file.count(deleted).await == ROWS).await;

@@ -29,16 +29,6 @@ on_database_servers!(
     relay_continues_after_a_silent_statement,
 );
 
-mod on_postgres_only {
-    crate::databases::column!(
-        postgres,
-        sqlx::PgPool,
-        Postgres,
-        first_read_only_error_discards_all_connections,
-        markers_are_prepared_again_after_deallocate_all
-    );
-}
-
 /// A silent connection is given up after 10 s.
 const SLOW: Duration = Duration::from_secs(17);
 
@@ -112,7 +102,7 @@ async fn silent_commit_ends_in_doubt_and_releases_its_locks<D: TestDatabase>(eng
     let broker = FakeBroker::start().await;
     let txn = producer(&broker, database.open::<D>().await, Duration::ZERO).await;
     let tx = txn.begin_with(message()).await.unwrap();
-    proxy.silence_open_connections();
+    proxy.arm(ConnectionCutPoint::HangAt("COMMIT"));
     let result = timeout(TIMEOUT, tx.commit()).await.unwrap();
     assert!(matches!(result, Err(CommitError::InDoubt(_))), "{result:?}");
     // The tombstone needs the marker's lock.
@@ -135,39 +125,55 @@ async fn relay_continues_after_a_silent_statement<D: TestDatabase>(engine: Datab
     broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
     pay(&txn, message()).await.unwrap();
     // The relay has locked the message's row by then.
-    proxy.arm(ConnectionCutPoint::HangAt("INSERT INTO checkback_marker"));
+    let insert =
+        if engine == DatabaseEngine::Postgres { "CALL checkback_mark" } else { "INSERT INTO checkback_marker" };
+    proxy.arm(ConnectionCutPoint::HangAt(insert));
     broker.on_send(SendBehavior::Store);
     eventually("the message is relayed", async || broker.published().len() == 1).await;
     assert!(!proxy.is_armed());
 }
 
-async fn first_read_only_error_discards_all_connections<D: TestDatabase>(engine: DatabaseEngine) {
-    let database = ScratchDatabase::with_orders(engine).await;
-    let broker = FakeBroker::start().await;
-    let txn = producer(&broker, database.open::<D>().await, LONG).await;
-    for sdk_writes_first in [true, false] {
-        for mut tx in futures_util::future::try_join_all((0..4).map(|_| txn.begin())).await.unwrap() {
-            D::run(&mut tx, "SET default_transaction_read_only = on").await.unwrap();
+#[cfg(feature = "slow-tests")]
+mod postgres {
+    use sqlx::PgPool;
+
+    use super::*;
+    use crate::databases::TestPoolOptions;
+
+    #[tokio::test]
+    async fn first_read_only_error_discards_all_connections() {
+        let database = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+        let broker = FakeBroker::start().await;
+        let pool = database.open_as::<PgPool>(TestPoolOptions { connections: 4, on_connect: None }).await;
+        let txn = producer(&broker, pool.clone(), LONG).await;
+        for sdk_writes_first in [true, false] {
+            for mut tx in futures_util::future::try_join_all((0..4).map(|_| txn.begin())).await.unwrap() {
+                PgPool::run(&mut tx, "SET default_transaction_read_only = on").await.unwrap();
+                tx.commit().await.unwrap();
+            }
+            eventually("all connections are back", async || pool.num_idle() == pool.size() as usize).await;
+            if sdk_writes_first {
+                txn.begin_with(message()).await.unwrap_err();
+            } else {
+                let mut tx = txn.begin().await.unwrap();
+                PgPool::run(&mut tx, INSERT_ORDER).await.unwrap_err();
+                tx.rollback().await;
+            }
+            pay(&txn, message()).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn one_silent_connection_replaces_all_idle_ones_of_the_pool() {
+        let (_direct, proxy, database) = proxied(DatabaseEngine::Postgres).await;
+        let broker = FakeBroker::start().await;
+        let pool = database.open::<PgPool>().await;
+        let txn = producer(&broker, pool.clone(), LONG).await;
+        for tx in futures_util::future::try_join_all((0..6).map(|_| txn.begin())).await.unwrap() {
             tx.commit().await.unwrap();
         }
-        if sdk_writes_first {
-            txn.begin_with(message()).await.unwrap_err();
-        } else {
-            let mut tx = txn.begin().await.unwrap();
-            D::run(&mut tx, INSERT_ORDER).await.unwrap_err();
-            tx.rollback().await;
-        }
+        eventually("all connections are back", async || pool.num_idle() == pool.size() as usize).await;
+        proxy.silence_open_connections();
         pay(&txn, message()).await.unwrap();
     }
-}
-
-async fn markers_are_prepared_again_after_deallocate_all<D: TestDatabase>(engine: DatabaseEngine) {
-    let database = ScratchDatabase::with_orders(engine).await;
-    let broker = FakeBroker::start().await;
-    let txn = producer(&broker, database.open::<D>().await, LONG).await;
-    let mut tx = txn.begin().await.unwrap();
-    tx.publish(message()).unwrap();
-    D::run(&mut tx, "DEALLOCATE ALL").await.unwrap();
-    assert!(matches!(tx.commit().await, Err(CommitError::RolledBack(_))));
-    pay(&txn, message()).await.unwrap();
 }

@@ -57,6 +57,6 @@ mod standbys;
 mod subscriptions;
 mod transaction_recipes;
 mod transactions;
-#[cfg(feature = "simulation")]
+mod user_pool;
 mod watcher_backoff;
 mod whole_flow;

@@ -12,8 +12,8 @@ use sea_orm::DatabaseConnection;
 use sqlx::SqlitePool;
 use tokio::time::Instant;
 use txn_sdk::{
-    DatabaseError, MarkerGroupAndTopic, MarkerInsertError, MarkerOptions, MarkerStore, SdkPool, SqlCommitError,
-    TransactionId, Verdict,
+    CommitError, DatabaseError, MarkerGroupAndTopic, MarkerOptions, MarkerStore, TransactionId, TxnError, Verdict,
+    simulation::{begin, cleaner},
 };
 
 use crate::databases::{
@@ -37,6 +37,7 @@ on_all_databases!(
     each_group_cleans_its_own_markers,
     a_clock_that_leaps_ahead_cleans_nothing,
     tombstones_outlive_the_horizon,
+    order_keys_of_one_hour_are_deleted_in_several_steps,
     weak_durability_is_rejected,
     instances_may_start_at_once,
 );
@@ -54,37 +55,35 @@ fn options() -> MarkerOptions {
     MarkerOptions { deadline: Duration::from_secs(10), lock_timeout: Duration::from_millis(200), ..Default::default() }
 }
 
-async fn markers<D: TestDatabase>(file: &ScratchDatabase) -> MarkerStore<D> {
-    MarkerStore::open(file.open::<D>().await, OWNER.group, options()).await.unwrap()
+async fn markers<D: TestDatabase>(file: &ScratchDatabase) -> (MarkerStore, D) {
+    let database = file.open::<D>().await;
+    (MarkerStore::open(database.clone(), OWNER.group, options()).await.unwrap(), database)
 }
 
 /// Checks until the verdict is definite: a transaction that was dropped a moment ago may still hold its row.
-async fn settled<D: TestDatabase>(markers: &MarkerStore<D>, id: TransactionId) -> Verdict {
+async fn settled(markers: &MarkerStore, id: TransactionId) -> Verdict {
     let ask = async || matching(markers.verdict(id, OWNER).await, |verdict| *verdict != Verdict::Unknown);
     eventually("a definite verdict", ask).await
 }
 
 /// One transaction as the producer runs it: marker first, then the business, then the commit.
-async fn transaction<D: TestDatabase>(
-    database: &SdkPool<D>,
-    id: TransactionId,
-    commits: bool,
-) -> Result<(), MarkerInsertError> {
-    let mut tx = database.begin().await?;
-    MarkerStore::<D>::mark(&mut tx, id, OWNER).await?;
-    D::run(D::connection_mut(&mut tx), INSERT_ORDER).await.unwrap();
-    if commits {
-        D::commit_work(tx, &[]).await.map_err(rejected)?;
-    } else {
-        D::rollback(tx).await?
+async fn transaction<D: TestDatabase>(database: &D, id: TransactionId, commits: bool) -> Result<(), TxnError> {
+    let mut tx = begin(database, Some((id, OWNER))).await?;
+    D::run(&mut tx, INSERT_ORDER).await.unwrap();
+    if !commits {
+        tx.rollback().await;
+        return Ok(());
     }
-    Ok(())
+    match tx.commit().await {
+        Ok(_) => Ok(()),
+        Err(CommitError::RolledBack(error)) => Err(error),
+        Err(error) => panic!("{error}"),
+    }
 }
 
 async fn checkback_verdict_follows_the_marker_table<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
-    let markers = markers::<D>(&file).await;
-    let database = markers.database();
+    let (markers, database) = markers::<D>(&file).await;
     for (case, age, commits, expected) in [
         ("committed", 0, Some(true), Verdict::Commit),
         ("committed long ago", 3600, Some(true), Verdict::Commit),
@@ -95,16 +94,13 @@ async fn checkback_verdict_follows_the_marker_table<D: TestDatabase>(engine: Dat
     ] {
         let id = born(Duration::from_secs(age));
         if let Some(commits) = commits {
-            transaction(database, id, commits).await.unwrap();
+            transaction(&database, id, commits).await.unwrap();
         }
         assert_eq!(markers.verdict(id, OWNER).await, expected, "{case}");
         assert_eq!(markers.verdict(id, OWNER).await, expected, "{case}, asked again");
         if expected == Verdict::Rollback {
-            let late = transaction(database, id, true).await;
-            assert!(
-                matches!(late, Err(MarkerInsertError::Fenced)),
-                "{case}: a late transaction got past the tombstone"
-            );
+            let late = transaction(&database, id, true).await;
+            assert!(matches!(late, Err(TxnError::Fenced)), "{case}: a late transaction got past the tombstone");
         }
     }
     assert_eq!(file.orders().await, 2);
@@ -139,7 +135,7 @@ async fn isolated_race<D: TestDatabase>(engine: DatabaseEngine, isolation: Isola
 }
 
 async fn race<D: TestDatabase>(file: &ScratchDatabase, database: D, rounds: u64) {
-    let markers = MarkerStore::open(database, OWNER.group, options()).await.unwrap();
+    let markers = MarkerStore::open(database.clone(), OWNER.group, options()).await.unwrap();
     let (mut committed, mut fenced) = (0, 0);
     for seed in 0.. {
         if seed >= rounds && committed > 0 && fenced > 0 {
@@ -152,7 +148,7 @@ async fn race<D: TestDatabase>(file: &ScratchDatabase, database: D, rounds: u64)
         let mut rng = StdRng::seed_from_u64(case_seed(seed));
         let delays: [u64; 3] = std::array::from_fn(|_| rng.random_range(0..longest));
         let worker = {
-            let database = markers.database().clone();
+            let database = database.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_micros(delays[0])).await;
                 transaction(&database, id, true).await
@@ -167,11 +163,9 @@ async fn race<D: TestDatabase>(file: &ScratchDatabase, database: D, rounds: u64)
         });
         let done = match worker.await.unwrap() {
             Ok(()) => Verdict::Commit,
-            Err(MarkerInsertError::Fenced) => Verdict::Rollback,
+            Err(TxnError::Fenced) => Verdict::Rollback,
             // Above READ COMMITTED the database rejects whoever comes second (40001).
-            Err(MarkerInsertError::Database(error)) if error.to_string().contains("could not serialize") => {
-                Verdict::Rollback
-            }
+            Err(error) if error.to_string().contains("could not serialize") => Verdict::Rollback,
             Err(error) => panic!("seed {seed}: {error}"),
         };
         for check in checks {
@@ -193,15 +187,14 @@ async fn race<D: TestDatabase>(file: &ScratchDatabase, database: D, rounds: u64)
 
 async fn checkback_is_unknown_when_the_database_is_locked<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
-    let markers = markers::<D>(&file).await;
+    let (markers, database) = markers::<D>(&file).await;
     let running = born(Duration::from_secs(60));
-    let mut tx = markers.database().begin().await.unwrap();
-    MarkerStore::<D>::mark(&mut tx, running, OWNER).await.unwrap();
+    let tx = begin(&database, Some((running, OWNER))).await.unwrap();
     assert_eq!(markers.verdict(running, OWNER).await, Verdict::Unknown, "its marker may yet be committed");
     let other = markers.verdict(born(Duration::from_secs(60)), OWNER).await;
     let expected = if engine == DatabaseEngine::Sqlite { Verdict::Unknown } else { Verdict::Rollback };
     assert_eq!(other, expected, "SQLite has one lock, the others one per row");
-    D::commit(tx).await.unwrap();
+    tx.commit().await.unwrap();
     assert_eq!(markers.verdict(running, OWNER).await, Verdict::Commit, "slow is not dead: the row decides");
 }
 
@@ -209,24 +202,22 @@ async fn new_instance_resolves_transactions_of_a_dead_one<D: TestDatabase>(engin
     let file = ScratchDatabase::with_orders(engine).await;
     let (done, dead) = (born(Duration::from_secs(60)), born(Duration::from_secs(60)));
     {
-        let first = markers::<D>(&file).await;
-        transaction(first.database(), done, true).await.unwrap();
-        let mut tx = first.database().begin().await.unwrap();
-        MarkerStore::<D>::mark(&mut tx, dead, OWNER).await.unwrap();
+        let (_, database) = markers::<D>(&file).await;
+        transaction(&database, done, true).await.unwrap();
+        let tx = begin(&database, Some((dead, OWNER))).await.unwrap();
         drop(tx); // the process dies with the transaction open
     }
-    let fresh = markers::<D>(&file).await;
+    let (fresh, _) = markers::<D>(&file).await;
     assert_eq!(settled(&fresh, done).await, Verdict::Commit);
     assert_eq!(settled(&fresh, dead).await, Verdict::Rollback);
 }
 
 async fn cleaned_rows_are_unknown_never_rollback<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
-    let markers = markers::<D>(&file).await;
-    let database = markers.database();
+    let (markers, database) = markers::<D>(&file).await;
     let (old, young) = (born(8 * DAY), born(DAY));
-    transaction(database, old, true).await.unwrap();
-    transaction(database, young, true).await.unwrap();
+    transaction(&database, old, true).await.unwrap();
+    transaction(&database, young, true).await.unwrap();
     assert_eq!(markers.verdict(old, OWNER).await, Verdict::Commit, "still there");
 
     // More than one batch of old markers, and inbox rows of the same database, which are not the markers' to clean.
@@ -234,18 +225,18 @@ async fn cleaned_rows_are_unknown_never_rollback<D: TestDatabase>(engine: Databa
         DatabaseEngine::Sqlite => (
             "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 1200)
              INSERT INTO checkback_marker SELECT unhex(printf('00%030d', i)), 'order-service', 't', 1, 0, 0, '' FROM n",
-            "INSERT INTO checkback_inbox VALUES (x'01', x'02', x'', x'FF', x'', 0, 1, 1)",
+            "INSERT INTO checkback_inbox VALUES (1, 1, 1, 'key', NULL)",
         ),
         DatabaseEngine::MariaDb | DatabaseEngine::MySql => (
             "INSERT INTO checkback_marker
              WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40)
              SELECT unhex(lpad(a.i * 40 + b.i, 32, '0')), 'order-service', 't', 1, 0, 0, '' FROM n a, n b WHERE a.i <= 30",
-            "INSERT INTO checkback_inbox VALUES (x'01', x'02', x'', x'FF', x'', 0, 1, 1)",
+            "INSERT INTO checkback_inbox VALUES (1, 1, 1, 'key', NULL)",
         ),
         DatabaseEngine::Postgres => (
             "INSERT INTO checkback_marker
              SELECT decode(lpad(i::text, 32, '0'), 'hex'), 'order-service', 't', 1, 0, 0, '' FROM generate_series(1, 1200) i",
-            r"INSERT INTO checkback_inbox VALUES ('\x01', '\x02', '', '\xFF', '', 0, 1, 1)",
+            "INSERT INTO checkback_inbox VALUES (1, 1, 1, 'key', NULL)",
         ),
     };
     file.run(old_markers).await;
@@ -263,15 +254,31 @@ async fn cleaned_rows_are_unknown_never_rollback<D: TestDatabase>(engine: Databa
 
 async fn cleanup_does_not_wait_for_an_open_transaction<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
-    let markers = markers::<D>(&file).await;
+    let (markers, database) = markers::<D>(&file).await;
     for _ in 0..40 {
-        transaction(markers.database(), born(8 * DAY), true).await.unwrap();
+        transaction(&database, born(8 * DAY), true).await.unwrap();
     }
-    let mut open = markers.database().begin().await.unwrap();
-    MarkerStore::<D>::mark(&mut open, born(Duration::ZERO), OWNER).await.unwrap();
+    let open = begin(&database, Some((born(Duration::ZERO), OWNER))).await.unwrap();
     assert_eq!(markers.clean(now()).await.unwrap(), 40);
-    D::commit(open).await.unwrap();
+    open.commit().await.unwrap();
     assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 1);
+}
+
+async fn order_keys_of_one_hour_are_deleted_in_several_steps<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let (markers, _) = markers::<D>(&file).await;
+    for (group, hour) in [("another", 1), (OWNER.group, 1), (OWNER.group, 2), (OWNER.group, now().0 / 3_600_000)] {
+        let group =
+            if engine == DatabaseEngine::Sqlite { format!("CAST('{group}' AS BLOB)") } else { format!("'{group}'") };
+        let rows = Vec::from_iter((0..2500).map(|key| format!("({group}, 't', '{hour}-{key}', {hour})"))).join(", ");
+        file.run(
+            format!("INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES {rows}")
+                .leak(),
+        )
+        .await;
+    }
+    assert_eq!(markers.clean(now()).await.unwrap(), 5000);
+    assert_eq!(file.count("SELECT count(*) FROM checkback_order WHERE updated_hour < 3").await, 2500);
 }
 
 /// Two groups share a database and keep their rows for different times.
@@ -288,9 +295,9 @@ async fn each_group_cleans_its_own_markers<D: TestDatabase>(engine: DatabaseEngi
     // Some collations treat these names as equal.
     let ((short, short_owner), (long, long_owner)) = (open("orders", 2).await, open("ORDERS", 30).await);
     let commit = async |owner: MarkerGroupAndTopic<'static>| {
-        let (id, mut tx) = (born(8 * DAY), short.database().begin().await.unwrap());
-        MarkerStore::<D>::mark(&mut tx, id, owner).await.unwrap();
-        D::commit(tx).await.unwrap();
+        let id = born(8 * DAY);
+        let tx = begin(&database, Some((id, owner))).await.unwrap();
+        tx.commit().await.unwrap();
         id
     };
     let (forgotten, kept) = (commit(short_owner).await, commit(long_owner).await);
@@ -305,23 +312,23 @@ async fn each_group_cleans_its_own_markers<D: TestDatabase>(engine: DatabaseEngi
 
 async fn a_clock_that_leaps_ahead_cleans_nothing<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
-    let markers = markers::<D>(&file).await;
-    let (database, began) = (markers.database(), Instant::now());
+    let (markers, database) = markers::<D>(&file).await;
+    let began = Instant::now();
     let young = born(Duration::ZERO);
-    transaction(database, young, true).await.unwrap();
+    transaction(&database, young, true).await.unwrap();
     let leapt = UnixMillis(now().0 + (30 * DAY).as_millis() as i64);
-    let mut running = markers.cleaner();
+    let mut running = cleaner(&markers);
     assert_eq!(running.round(now(), began).await.unwrap(), 0);
     assert_eq!(running.round(leapt, began + Duration::from_secs(600)).await.unwrap(), 0);
     // A start under such a clock, and a round after that.
-    let mut started = markers.cleaner();
+    let mut started = cleaner(&markers);
     for minutes in [0, 10] {
         assert_eq!(started.round(leapt, began + Duration::from_secs(60 * minutes)).await.unwrap(), 0);
     }
     assert_eq!(markers.verdict(young, OWNER).await, Verdict::Commit);
-    transaction(database, born(Duration::ZERO), true).await.expect("nothing of today is below the horizon");
+    transaction(&database, born(Duration::ZERO), true).await.expect("nothing of today is below the horizon");
     // Set right, it cleans as ever.
-    transaction(database, born(6 * DAY), true).await.unwrap();
+    transaction(&database, born(6 * DAY), true).await.unwrap();
     assert_eq!(running.round(now(), began + Duration::from_secs(1200)).await.unwrap(), 0);
     assert_eq!(running.round(UnixMillis(now().0 + DAY.as_millis() as i64 * 2), began + 2 * DAY).await.unwrap(), 1);
 }
@@ -330,19 +337,20 @@ async fn a_clock_that_leaps_ahead_cleans_nothing<D: TestDatabase>(engine: Databa
 async fn tombstones_outlive_the_horizon<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
     let few = MarkerOptions { tombstones: 3, ..options() };
-    let markers = MarkerStore::open(file.open::<D>().await, OWNER.group, few).await.unwrap();
+    let database = file.open::<D>().await;
+    let markers = MarkerStore::open(database.clone(), OWNER.group, few).await.unwrap();
     let mut fenced_ids: Vec<_> = (0..6).map(|day| born((8 + day) * DAY)).collect();
     fenced_ids.sort();
     for id in &fenced_ids {
         assert_eq!(markers.verdict(*id, OWNER).await, Verdict::Rollback);
     }
     // A committed one among them goes, and of the others as many as are too many.
-    transaction(markers.database(), born(9 * DAY), true).await.unwrap();
+    transaction(&database, born(9 * DAY), true).await.unwrap();
     let cleaned = markers.clean(now()).await.unwrap();
     let kept = file.count("SELECT count(*) FROM checkback_marker WHERE state = 2").await;
     assert_eq!((cleaned, kept), (3, 4));
     for id in &fenced_ids[2..] {
-        assert!(matches!(transaction(markers.database(), *id, true).await, Err(MarkerInsertError::Fenced)));
+        assert!(matches!(transaction(&database, *id, true).await, Err(TxnError::Fenced)));
         assert_eq!(markers.verdict(*id, OWNER).await, Verdict::Rollback, "the first verdict holds");
     }
     assert_eq!(file.orders().await, 1);
@@ -353,34 +361,23 @@ async fn weak_durability_is_rejected<D: TestDatabase>(engine: DatabaseEngine) {
     let weak = place.open_as::<D>(shape).await;
     let opened = MarkerStore::open(weak.clone(), OWNER.group, options()).await.map(drop);
     assert!(matches!(opened, Err(DatabaseError::NotDurable(_))), "{opened:?}");
-    let mut tx = SdkPool::new(&weak).unwrap().begin().await.unwrap();
-    let marked = MarkerStore::<D>::mark(&mut tx, TransactionId::generate(), OWNER).await;
-    assert!(matches!(marked, Err(MarkerInsertError::Database(DatabaseError::NotDurable(_)))), "{marked:?}");
-}
-
-fn rejected(error: SqlCommitError) -> MarkerInsertError {
-    match error {
-        SqlCommitError::Rejected(error) => MarkerInsertError::Database(error),
-        other => panic!("{other:?}"),
-    }
+    let marked = begin(&weak, Some((TransactionId::generate(), OWNER))).await;
+    assert!(matches!(marked, Err(TxnError::Database(DatabaseError::NotDurable(_)))), "{marked:?}");
 }
 
 /// What follows would be committed without what came before.
 async fn a_transaction_that_something_has_ended_is_not_committed<D: TestDatabase>(engine: DatabaseEngine) {
     let place = ScratchDatabase::with_orders(engine).await;
-    let markers = markers::<D>(&place).await;
+    let (markers, database) = markers::<D>(&place).await;
     let ends = [("ROLLBACK", Verdict::Rollback), ("COMMIT", Verdict::Commit), ("ROLLBACK; BEGIN", Verdict::Rollback)];
-    for ((ended_by, expected), is_large) in ends.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+    for (ended_by, expected) in ends {
         let id = born(Duration::from_secs(60));
-        let mut tx = markers.database().begin().await.unwrap();
-        MarkerStore::<D>::mark(&mut tx, id, OWNER).await.unwrap();
+        let mut tx = begin(&database, Some((id, OWNER))).await.unwrap();
         for statement in ended_by.split("; ") {
-            D::run(D::connection_mut(&mut tx), statement).await.unwrap();
+            D::run(&mut tx, statement).await.unwrap();
         }
-        // A large statement needs a round trip of its own.
-        let last = format!("SELECT 1{}", " ".repeat(if is_large { 2 << 20 } else { 0 }));
-        let committed = D::commit_work(tx, &[last]).await;
-        assert!(matches!(committed, Err(SqlCommitError::Ended(_))), "{ended_by}, {is_large}: {committed:?}");
+        let Err(CommitError::InDoubt(error)) = tx.commit().await else { panic!("{ended_by}: not in doubt") };
+        assert!(matches!(error.cause, DatabaseError::TransactionEnded), "{ended_by}: {error}");
         assert_eq!(settled(&markers, id).await, expected, "{ended_by}");
     }
 }
@@ -417,10 +414,10 @@ async fn marker_table_without_transactions_is_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strict_snapshots_make_no_verdict_unknown() {
     let place = ScratchDatabase::strict().await;
-    let markers = markers::<sqlx::MySqlPool>(&place).await;
+    let (markers, database) = markers::<sqlx::MySqlPool>(&place).await;
     place.run("CREATE TABLE orders (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)").await;
     let (done, dead) = (born(Duration::from_secs(60)), born(Duration::from_secs(60)));
-    transaction(markers.database(), done, true).await.unwrap();
+    transaction(&database, done, true).await.unwrap();
     for _ in 0..20 {
         let checks = (0..6).map(|_| markers.verdict(done, OWNER));
         let responses = futures_util::future::join_all(checks).await;
@@ -456,9 +453,9 @@ mod mariadb {
         ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(None)).await.run("CREATE DATABASE shop").await;
         let file = ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(Some("shop"))).await;
         file.run("CREATE TABLE orders (note TEXT)").await;
-        let markers = markers::<MySqlPool>(&file).await;
+        let (markers, database) = markers::<MySqlPool>(&file).await;
         let id = TransactionId::generate();
-        transaction(markers.database(), id, true).await.unwrap();
+        transaction(&database, id, true).await.unwrap();
         file.run("SET GLOBAL innodb_flush_log_at_trx_commit = 2").await;
         assert_eq!(markers.verdict(id, OWNER).await, Verdict::Unknown);
         file.run("SET GLOBAL innodb_flush_log_at_trx_commit = 1").await;

@@ -283,23 +283,24 @@ async fn watcher_does_not_publish_a_commit_that_only_a_demoted_primary_has() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_of_the_new_primary_does_not_count_for_a_connection_to_the_old_one() {
-    /// How long the SDK relies on a status.
-    const STATUS_AGE: Duration = Duration::from_secs(1);
     let (broker, pair) = (FakeBroker::start().await, PostgresPrimaryAndStandby::start().await);
     let address = CuttingProxy::start(pair.shop.url()).await.unwrap();
-    let txn = producer(&broker, PgPool::connect(&address.url).await.unwrap(), LONG).await;
-    let on_old_primary = txn.begin().await.unwrap();
+    let pool = <PgPool as TestDatabase>::open(&address.url, TestPoolOptions { connections: 2, on_connect: None }).await;
+    let txn = producer(&broker, pool.clone(), LONG).await;
+    let on_old_primary = pool.acquire().await.unwrap();
     let promoted = ScratchDatabase::at(DatabaseEngine::Postgres, pair.standby.url(None)).await;
     promoted.run("SELECT pg_promote(true, 120)").await;
     eventually("the standby has left", async || pair.shop.count("SELECT count(*) FROM pg_stat_replication").await == 0)
         .await;
     address.redirect(Some(promoted.url())).unwrap();
-    tokio::time::sleep(STATUS_AGE).await;
 
     let _on_new_primary = txn.begin().await.unwrap();
-    on_old_primary.rollback().await;
-    let reused = txn.begin().await;
-    assert!(matches!(reused, Err(TxnError::Database(DatabaseError::StandbyUnavailable))), "{reused:?}");
+    drop(on_old_primary);
+    let reused = pay(&txn, message()).await;
+    let Err(CommitError::RolledBack(TxnError::Database(cause) | TxnError::CommitRejected(cause))) = reused else {
+        panic!("{reused:?}");
+    };
+    assert!(matches!(cause, DatabaseError::StandbyUnavailable), "{cause}");
     eventually("the SDK has left the old primary", async || pay(&txn, message()).await).await;
 }
 

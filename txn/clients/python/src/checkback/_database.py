@@ -22,7 +22,7 @@ from ._watchdog import Watch, current_watch
 _LABEL_PREFIX = f"checkback.{secrets.token_hex(8)}."
 # An outage abandons at most one session for each running handler.
 _MAX_ABANDONED_SESSIONS = 256
-_NO_ROW: _sql.Parameters = {"group": b"", "topic": b"", "tag": b"", "key": b"", "born_ms": 0}
+_NO_ROW: _sql.Parameters = {"row_key": b"", "born_ms": 0}
 
 
 @dataclass
@@ -109,7 +109,7 @@ class Database:
                     raise DatabaseUnavailableError("the handler's session runs no statement")
         except Exception as error:
             # Slow handlers may hold all connections.
-            if not _sql.is_connection_limit(error):
+            if not _sql.is_connection_limit(error) and not _sql.has_code(error, _sql.MYSQL_UNREADABLE_SESSIONS):
                 raise
 
     async def end_abandoned_sessions(self) -> None:

@@ -2,10 +2,13 @@
 
 import asyncio
 import random
+import re
 import time
 import zlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from dataclasses import replace
+from hashlib import sha256
 from inspect import isawaitable
 from typing import Any, Generic, TypeVar, get_args
 
@@ -14,15 +17,16 @@ from ._connection import track_writes
 from ._coroutines import run_sync
 from ._database import Database, OpenTransaction
 from ._errors import CheckbackError, DatabaseUnavailableError, TooOldError
-from ._message import Message
+from ._message import DELAY_PROPERTY, Message
 
 ConnectionT = TypeVar("ConnectionT")
 BlockT = TypeVar("BlockT")
 Begin = Callable[[], BlockT] | Mapping[Any, Callable[[], BlockT]]
 BusinessKey = Callable[[Message], str]
 
-# The widths of the columns on MySQL. A value that was cut could make two messages equal.
-_MAX_BYTES = {"group": 255, "topic": 255, "tag": 1024, "key": 1024, "id": 1024}
+# The width of message_id on MySQL.
+_MAX_IDENTITY_BYTES = 1024
+_MAX_BIGINT = 2**63 - 1
 # Cleanup cannot have deleted the inbox row of a message that is younger than this, so the horizon is not queried.
 _RECENT_MS = 3_600_000
 # A deadlock or a serialization failure is no fault of the message. Random pauses separate the rivals.
@@ -100,7 +104,8 @@ class BaseInbox(Generic[BlockT]):
                 if is_new:
                     await _require_remembered(current.sql, row, message)
                     with _trace.use_context(message.properties), current.running_handler(database.timeout_s):
-                        await self._finish_handler(handler(current.connection, message), database.timeout_s)
+                        result = handler(current.connection, _without_delay(message))
+                        await self._finish_handler(result, database.timeout_s)
                     await _require_same_transaction(current, row, message)
             is_committed = True
             await _read_back(database, row, message, is_new)
@@ -156,18 +161,54 @@ class AsyncInbox(BaseInbox[AbstractAsyncContextManager[ConnectionT]]):
 
 
 def inbox_row(group: str, message: Message, business_key: BusinessKey | None) -> _sql.Parameters:
-    fingerprint = _fingerprint(message)
-    key = business_key(message) if business_key else f"{message.id}#{fingerprint:08x}"
+    identity = f"{message.id}#{_fingerprint(message):08x}".encode()
+    key = (business_key(message) or "").encode() if business_key else identity
     if not key or not message.id:
         raise CheckbackError(f"message {message.id!r} of {message.topic} has no id or no key for the inbox")
-    texts = {"group": group, "topic": message.topic, "tag": message.tag or "", "key": key, "id": message.id}
-    columns = {name: text.encode() for name, text in texts.items()}
-    for name, value in columns.items():
-        if len(value) > _MAX_BYTES[name]:
-            raise CheckbackError(f"the inbox {name} takes {len(value)} bytes, the limit is {_MAX_BYTES[name]}")
+    if len(identity) > _MAX_IDENTITY_BYTES:
+        raise CheckbackError(
+            f"the id and its fingerprint take {len(identity)} bytes, the limit is {_MAX_IDENTITY_BYTES}"
+        )
     now_ms = time.time_ns() // 1_000_000
-    born_ms = message.born_ms if message.born_ms > 0 else now_ms
-    return {**columns, "fingerprint": fingerprint, "born_ms": born_ms, "created_ms": now_ms}
+    return {
+        "subscription_id": _subscription_id(group, message.topic),
+        "created_ms": now_ms,
+        "born_ms": _born_ms_with_delay(message) or now_ms,
+        "row_key": _row_key(group, message, key, is_identity=key == identity),
+        "message_id": None if key == identity else identity,
+    }
+
+
+def _subscription_id(group: str, topic: str) -> int:
+    hashes = sha256(group.encode()).digest()[:4] + sha256(topic.encode()).digest()[:4]
+    return int.from_bytes(hashes, "big") & _MAX_BIGINT
+
+
+def _row_key(group: str, message: Message, key: bytes, *, is_identity: bool) -> bytes:
+    parts = (group.encode(), message.topic.encode(), (message.tag or "").encode(), key)
+    digest = sha256(b"".join(len(part).to_bytes(4, "big") + part for part in parts)).digest()
+    if is_identity and re.fullmatch(r"[0-9A-Fa-f]{32,}", message.id):
+        # The id's time and counter keep the rows roughly in time order. The ids of gRPC clients have 34 digits.
+        digits = message.id[18:26] + message.id[30:] if len(message.id) == 34 else message.id[-12:]
+        return bytes.fromhex(digits) + digest[:9]
+    return b"\xff" + key[:32] + digest[:16]
+
+
+def _born_ms_with_delay(message: Message) -> int:
+    """Returns 0 if the message has no born time."""
+    if message.born_ms <= 0:
+        return 0
+    delay = re.fullmatch(r"\+?0*([0-9]{1,19})", message.properties.get(DELAY_PROPERTY, ""))
+    if not delay or int(delay[1]) > _MAX_BIGINT:
+        return message.born_ms
+    return min(message.born_ms + int(delay[1]), _MAX_BIGINT)
+
+
+def _without_delay(message: Message) -> Message:
+    """A handler may publish the message's properties again, and `publish` rejects a reserved one."""
+    hidden = (DELAY_PROPERTY, "CHECKBACK_WAITED_MS")
+    properties = {name: value for name, value in message.properties.items() if name not in hidden}
+    return replace(message, properties=properties)
 
 
 def _fingerprint(message: Message) -> int:
@@ -180,14 +221,16 @@ async def _require_remembered(transaction: _sql.Transaction, row: _sql.Parameter
 
     Call it after the insert. Cleanup raises the horizon before it deletes, so the check then misses no deletion.
     """
-    if abs(int(row["created_ms"]) - int(row["born_ms"])) < _RECENT_MS:
+    born_ms = _born_ms_with_delay(message)
+    if born_ms == 0 or abs(time.time_ns() // 1_000_000 - born_ms) < _RECENT_MS:
         return
     horizon = await transaction.select(_sql.SELECT_HORIZON, row)
     if horizon is not None:
         raise TooOldError(
-            f"message {message.id} of {message.topic} is older than the inbox's horizon (born_ms {message.born_ms}, "
+            f"message {message.id} of {message.topic} is older than the inbox's horizon (born_ms {born_ms}, "
             f"horizon_ms {horizon[0]}), so it may have had its effect: "
-            "to handle it anyway, set allow_until_ms in checkback_inbox_horizon"
+            "to handle it anyway, set allow_until_ms in checkback_inbox_horizon "
+            f"for subscription_id {row['subscription_id']}"
         )
 
 
@@ -205,7 +248,7 @@ async def _read_back(database: Database, row: _sql.Parameters, message: Message,
     async with database.transaction() as current:
         cause = "the transaction did not commit" if is_new else "the database is not durable (set fsync = on)"
         row_born_ms = await _require_row(current.sql, row, message, cause)
-    if row_born_ms < message.born_ms:
+    if row_born_ms < _born_ms_with_delay(message):
         # A resent message has a later born time. Raising born_ms keeps the row until that duplicate has expired, too.
         async with database.transaction() as current:
             await current.sql.write(_sql.RAISE_INBOX_BORN, row)

@@ -13,6 +13,7 @@ from . import _trace
 
 Body = bytes | str | dict[str, Any] | list[Any]
 
+DELAY_PROPERTY = "CHECKBACK_DELAY_MS"
 _MAX_ORDER_KEY_BYTES = 128
 
 

@@ -19,7 +19,7 @@ from ._broker import Broker
 from ._connection import current_transaction, track_writes
 from ._coroutines import run_sync
 from ._errors import NoTransactionError, SendError, SetupError
-from ._message import Body, OutgoingMessage, new_message
+from ._message import DELAY_PROPERTY, Body, OutgoingMessage, new_message
 from ._transport import Transport, require_native_threads
 
 _MAX_MARKER_KEY_BYTES = 255
@@ -87,7 +87,7 @@ class BasePublisher:
             await transaction.write(_sql.UPDATE_ORDER[dialect], row)
         if message.delay:
             rounded_up_ms = -(-message.delay // timedelta(milliseconds=1))
-            properties["CHECKBACK_DELAY_MS"] = str(rounded_up_ms)
+            properties[DELAY_PROPERTY] = str(rounded_up_ms)
         properties["CHECKBACK_TX_ID"] = str(tx_id)
         properties["CHECKBACK_DATABASE"] = database_id.hex()
         properties["CHECKBACK_CHECKER_GROUP"] = self._group

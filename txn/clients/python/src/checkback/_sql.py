@@ -10,7 +10,7 @@ from ._errors import SetupError
 
 Dialect = Literal["postgres", "mysql"]
 Isolation = Literal["read committed", "repeatable read", "serializable"]
-Parameters = Mapping[str, bytes | str | int]
+Parameters = Mapping[str, bytes | str | int | None]
 
 
 class Transaction(Protocol):
@@ -98,21 +98,21 @@ LOCK_ORDER: Mapping[Dialect, str] = {
 _UPDATE_ORDER = f"UPDATE checkback_order SET last_tx_id = :id, home = :home, updated_hour = :hour WHERE {_ORDER_KEY}"
 UPDATE_ORDER: Mapping[Dialect, str] = {"postgres": _UPDATE_ORDER, "mysql": f"{_LATEST} {_UPDATE_ORDER}"}
 
-_INBOX = "checkback_inbox (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms)"
-_INBOX_VALUES = ":group, :topic, :tag, :key, :id, :fingerprint, :born_ms, :created_ms"
+_INBOX = "checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)"
+_INBOX_VALUES = ":subscription_id, :created_ms, :born_ms, :row_key"
 INSERT_INBOX: Mapping[Dialect, str] = {
-    "postgres": f"INSERT INTO {_INBOX} SELECT {_INBOX_VALUES} WHERE {_DURABLE} ON CONFLICT DO NOTHING",
+    "postgres": f"""INSERT INTO {_INBOX} SELECT {_INBOX_VALUES}, CAST(:message_id AS bytea)
+        WHERE {_DURABLE} ON CONFLICT DO NOTHING""",
     # IGNORE would also cut long values, so the inbox checks their lengths first.
-    "mysql": f"INSERT IGNORE INTO {_INBOX} VALUES ({_INBOX_VALUES})",
+    "mysql": f"INSERT IGNORE INTO {_INBOX} VALUES ({_INBOX_VALUES}, :message_id)",
 }
 
-_INBOX_KEY = "consumer_group = :group AND topic = :topic AND tag = :tag AND message_key = :key"
-SELECT_INBOX = f"{_SELECT} born_ms FROM checkback_inbox WHERE {_INBOX_KEY}"
-RAISE_INBOX_BORN = f"UPDATE checkback_inbox SET born_ms = :born_ms WHERE {_INBOX_KEY} AND born_ms < :born_ms"
+SELECT_INBOX = f"{_SELECT} born_ms FROM checkback_inbox WHERE row_key = :row_key"
+RAISE_INBOX_BORN = "UPDATE checkback_inbox SET born_ms = :born_ms WHERE row_key = :row_key AND born_ms < :born_ms"
 
 # Returns a row if the message is older than the inbox's horizon, and no operator has allowed such messages.
 SELECT_HORIZON = f"""{_SELECT} horizon_ms FROM checkback_inbox_horizon
-    WHERE consumer_group = :group AND topic = :topic AND horizon_ms > :born_ms AND allow_until_ms <= :created_ms"""
+    WHERE subscription_id = :subscription_id AND horizon_ms > :born_ms AND allow_until_ms <= :created_ms"""
 
 # A label identifies a server session, so that another connection can inspect or kill it. Unlike a bare session id, it
 # does not match an unrelated session after a restart or a failover.
@@ -138,6 +138,8 @@ MISSING_TABLE = ("42P01", 1146)
 CONFLICT = ("40001", "40P01", 1213, 1020)
 READ_ONLY = ("25006", 1290, 1792, 1836)
 MYSQL_DEADLOCK = (1213,)
+# MySQL 9 cannot read `information_schema.processlist` while a session writes a binary parameter.
+MYSQL_UNREADABLE_SESSIONS = (3854,)
 # A chain of causes can be a cycle.
 _MAX_CAUSES = 10
 
@@ -189,7 +191,8 @@ def migration(dialect: Dialect, version: int) -> list[str]:
     if not file.is_file():
         raise SetupError(f"this release of checkback has no migration {version}: check the number, or upgrade")
     script = "\n".join(line for line in file.read_text("utf-8").splitlines() if not line.lstrip().startswith("--"))
-    return [statement.strip() for statement in script.split(";") if statement.strip()]
+    # A procedure has a semicolon within a line.
+    return [statement.strip() for statement in re.split(r"(?m);$", script) if statement.strip()]
 
 
 def to_pyformat(statement: str) -> str:

@@ -3,23 +3,25 @@
 
 use std::time::Duration;
 
-use mq_client::{Message, UnixMillis};
-use mq_protocol::fingerprint::inbox_fingerprint;
-use mq_test_support::{equal, eventually, matching};
+use mq_client::{Message, Producer, UnixMillis, Verdict};
+use mq_test_support::{TIMEOUT, equal, eventually, matching};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::database_proxy::ConnectionCutPoint;
 use mq_testkit::service::Variant;
 
 use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
-use super::{in_each_language, in_each_variant};
+use super::{in_each_language, in_each_variant, on_postgres};
 
 /// An outage of this length outlasts the invisible time of the Go driver's messages.
 const OUTAGE: Duration = Duration::from_secs(12);
+/// The SQL contract's id of [`CONSUMER_GROUP`] and [`TOPIC`].
+const SUBSCRIPTION_ID: i64 = 7_580_027_393_337_630_446;
 
 in_each_variant!(repeated_delivery_changes_the_database_once);
 in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it);
-in_each_language!(message_has_the_row_that_the_rust_sdk_writes);
+on_postgres!(delay_does_not_count_as_age);
+in_each_language!(message_has_the_row_of_the_contract);
 in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage:
     go_gorm(GO_GORM_PREPARED, Postgres),
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
@@ -58,16 +60,15 @@ async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(var
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _checker = deployment.start_checker();
     let database = &deployment.database;
-    database
-        .execute(&format!("INSERT INTO checkback_inbox_horizon VALUES ('{CONSUMER_GROUP}', '{TOPIC}', 2000, 0)"))
-        .await;
+    database.execute(&format!("INSERT INTO checkback_inbox_horizon VALUES ({SUBSCRIPTION_ID}, 2000, 0)")).await;
     let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
 
     deployment.send(Message::new(TOPIC, "forgotten").born_at(UnixMillis(1999))).await;
     deployment.send(Message::new(TOPIC, "behind").born_at(UnixMillis(2000))).await;
     assert_eq!(service.responses("behind", 1).await, ["handled"]);
-    let names_remedy = async || matching(service.output(), |output| output.contains("allow_until_ms"));
+    let remedy = format!("set allow_until_ms in checkback_inbox_horizon for subscription_id {SUBSCRIPTION_ID}");
+    let names_remedy = async || matching(service.output(), |output| output.contains(&remedy));
     eventually("the service logs the rejection", names_remedy).await;
     assert_eq!(database.effects().await, ["behind"]);
 
@@ -76,7 +77,27 @@ async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(var
     assert_eq!(service.responses("allowed", 1).await, ["handled"]);
 }
 
-async fn message_has_the_row_that_the_rust_sdk_writes(variant: Variant, kind: DatabaseKind) {
+async fn delay_does_not_count_as_age(variant: Variant, kind: DatabaseKind) {
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let _checker = deployment.start_checker();
+    let database = &deployment.database;
+    database.execute(&format!("INSERT INTO checkback_inbox_horizon VALUES ({SUBSCRIPTION_ID}, 2000, 0)")).await;
+    let mut service = deployment.driver(variant).await;
+    assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
+
+    // The message is born before the horizon, and due after it.
+    let message = Message::new(TOPIC, "timer").born_at(UnixMillis(1500)).delay_from_commit(Duration::from_secs(1));
+    let producer =
+        Producer::builder(&deployment.name_server).group("timers").send_timeout(TIMEOUT).build().await.unwrap();
+    let half = producer.send_half(message).await.unwrap();
+    producer.end(&half, Verdict::Commit).await.unwrap();
+    producer.close().await;
+
+    assert_eq!(service.responses("timer", 1).await, ["handled"]);
+    assert_eq!(database.texts("SELECT CONCAT(born_ms, '') FROM checkback_inbox").await, ["2500"]);
+}
+
+async fn message_has_the_row_of_the_contract(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _checker = deployment.start_checker();
     let mut service = deployment.driver(variant).await;
@@ -92,10 +113,13 @@ async fn message_has_the_row_that_the_rust_sdk_writes(variant: Variant, kind: Da
     assert_eq!(service.responses("order-1", 2).await, ["handled", "duplicate"]);
 
     let query = match kind {
-        DatabaseKind::Postgres => "SELECT convert_from(message_key, 'UTF8') FROM checkback_inbox WHERE born_ms = 2000",
-        _ => "SELECT CAST(message_key AS CHAR) FROM checkback_inbox WHERE born_ms = 2000",
+        DatabaseKind::Postgres => {
+            "SELECT encode(row_key, 'hex') FROM checkback_inbox WHERE born_ms = 2000 AND message_id IS NULL"
+        }
+        _ => "SELECT LOWER(HEX(row_key)) FROM checkback_inbox WHERE born_ms = 2000 AND message_id IS NULL",
     };
-    let key = format!("row#{:08x}", inbox_fingerprint("b a", b"order-1"));
+    // The byte 0xFF, the identity `row#65b7c2b4`, and 16 bytes of the digest.
+    let key = "ff726f77233635623763326234281a0583dd085051fc5d92114ba37df1";
     assert_eq!(deployment.database.texts(query).await, [key]);
 }
 
@@ -165,13 +189,15 @@ async fn checker_cleans_the_inbox_of_unlisted_groups() {
     let database = &deployment.database;
     // The checker runs only to create the tables.
     deployment.start_checker().kill().unwrap();
-    // A row expires only if its group has handled a much later message.
-    let rows = "INSERT INTO checkback_inbox SELECT name::bytea, 'T', '', id::bytea, '', 0, ms, ms
-        FROM (VALUES ('a'), ('b')) g (name), (VALUES ('old', 1000), ('later', 1000000000)) m (id, ms)";
+    // A row expires only if its group has handled a much later message. The upper 32 bits of an id name the group.
+    let rows = "INSERT INTO checkback_inbox SELECT subscription_id, ms, ms, concat(subscription_id, id)::bytea, NULL
+        FROM (VALUES (4294967296), (8589934592)) g (subscription_id), (VALUES ('old', 1000), ('later', 1000000000)) m (id, ms)";
     database.execute(rows).await;
     let _checker = deployment.start_checker();
     // Check only the horizons, because the checker deletes the rows a minute after it raises them.
-    let groups =
-        "SELECT convert_from(consumer_group, 'UTF8') FROM checkback_inbox_horizon WHERE horizon_ms = 1001 ORDER BY 1";
-    eventually("both groups have a horizon", async || equal(database.texts(groups).await, ["a", "b"])).await;
+    let groups = "SELECT subscription_id::text FROM checkback_inbox_horizon WHERE horizon_ms = 1001 ORDER BY 1";
+    eventually("both groups have a horizon", async || {
+        equal(database.texts(groups).await, ["4294967296", "8589934592"])
+    })
+    .await;
 }

@@ -37,7 +37,7 @@ async fn serializable_handlers_that_only_insert_run_once(variant: Variant, kind:
     let database = &deployment.database;
     let _checker = deployment.start_checker();
     // PostgreSQL scans a table that it knows to be small, so a read conflicts with every insert.
-    database.execute("INSERT INTO checkback_inbox VALUES ('other', 'T', '', 'key', '', 0, 0, 0)").await;
+    database.execute("INSERT INTO checkback_inbox VALUES (1, 0, 0, 'key', NULL)").await;
     database.execute("ANALYZE checkback_inbox").await;
     deployment.send_numbers(0..200, Some("count")).await;
     let mut service = deployment.driver(variant).await;

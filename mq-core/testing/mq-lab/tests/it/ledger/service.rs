@@ -28,8 +28,8 @@ const DEADLINE: Duration = Duration::from_secs(2);
 pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 /// The consumers' database rejects the effect of the entry with this id.
 pub(super) const POISONED_ENTRY: i64 = 0;
-/// The consumers' pool has a connection for each handler at the SDK's default concurrency.
-const CONSUMER_CONNECTIONS: u32 = 20;
+/// The consumers' pool has a connection for each handler at the SDK's default concurrency, and one that they leave free.
+const CONSUMER_CONNECTIONS: u32 = 21;
 const POOL_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RETRIES: u32 = 1;
 /// An ordered consumer of the SDK waits this long after a failure.

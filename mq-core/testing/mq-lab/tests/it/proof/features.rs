@@ -18,7 +18,7 @@ use txn_sdk::TransactionId;
 use txn_sdk::simulation::BackgroundTasks;
 
 use super::broker::QUEUE;
-use super::database::{Database, DatabaseFile};
+use super::database::DatabaseFile;
 use super::mutants::is_active;
 use super::orders::TransactionScenario;
 use super::points::{ProcessRole, WorkloadKind};
@@ -130,7 +130,7 @@ impl Simulator {
         let _ = self.deliver_due();
     }
 
-    pub(crate) fn beside(&self, actor: ProcessRole) -> Option<BackgroundTasks<Database>> {
+    pub(crate) fn beside(&self, actor: ProcessRole) -> Option<BackgroundTasks> {
         match actor {
             ProcessRole::Service => self.service.as_ref()?.beside.clone(),
             _ => self.consumer.as_ref()?.sender.as_ref()?.beside.clone(),

@@ -2,7 +2,7 @@
 //! application does, and knows nothing of the simulator.
 
 use mq_client::Message;
-use txn_sdk::{CommitError, Database as _, SdkPool, TxnError};
+use txn_sdk::{CommitError, TxnError, simulation};
 
 use super::broker::TOPIC;
 use super::database::{Database, execute, insert, lose_transaction};
@@ -97,7 +97,7 @@ impl TransactionScenario {
     }
 
     /// Places the order. `database` is the service's own pool.
-    pub(crate) async fn play(self, producer: Producer, database: SdkPool<Database>, order: String) -> OrderResult {
+    pub(crate) async fn play(self, producer: Producer, database: Database, order: String) -> OrderResult {
         match self {
             Self::Pays | Self::PaysInParts | Self::Declines | Self::BeginsAnew | Self::PaysLater => {
                 self.with_begin_with(&producer, &order).await
@@ -146,8 +146,8 @@ impl TransactionScenario {
         Ok(())
     }
 
-    async fn with_own_transaction(self, producer: &Producer, database: &SdkPool<Database>, order: &str) -> OrderResult {
-        let mut tx = database.begin().await.map_err(|error| error.to_string())?;
+    async fn with_own_transaction(self, producer: &Producer, database: &Database, order: &str) -> OrderResult {
+        let mut tx = simulation::begin(database, None).await.map_err(|error| error.to_string())?;
         if self == Self::CallerUndoesSavepoint {
             let undone = format!("{order}#undone");
             execute(&mut tx, "SAVEPOINT undone").await?;
@@ -166,7 +166,7 @@ impl TransactionScenario {
         if self == Self::CallerRollsBack {
             return declined();
         }
-        Database::commit(tx).await.map_err(|_| OrderFailure::InDoubt)?;
+        tx.commit().await.map_err(|_| OrderFailure::InDoubt)?;
         published?;
         Ok(())
     }

@@ -54,8 +54,7 @@ impl Simulator {
             TxnProducer::simulated(Arc::new(process.clone()), group, &topics, database.clone(), options, outbox);
         let producer = self.start(starts).await;
         let beside = (self.plan.workload != WorkloadKind::Basic).then(|| producer.background_tasks());
-        let own_pool = txn_sdk::SdkPool::new(&database).expect("SQLite is supported");
-        ServiceInstance { process, database, own_pool, producer, beside }
+        ServiceInstance { process, database, producer, beside }
     }
 
     pub(crate) async fn clean(&mut self) {
@@ -81,8 +80,8 @@ impl Simulator {
 
     /// Plays one call of one caller.
     pub(crate) async fn place_order(&mut self, order: &str, work: TransactionScenario) {
-        let Some(ServiceInstance { producer, own_pool, .. }) = &self.service else { return };
-        let call = Box::pin(work.play(producer.clone(), own_pool.clone(), order.to_owned()));
+        let Some(ServiceInstance { producer, database, .. }) = &self.service else { return };
+        let call = Box::pin(work.play(producer.clone(), database.clone(), order.to_owned()));
         self.note(format!("{order} {work:?}"));
         let reported = match self.drive_cancellable(ProcessRole::Service, call).await {
             None => "nothing",

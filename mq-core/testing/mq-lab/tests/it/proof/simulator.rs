@@ -24,8 +24,8 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use txn_coordinator::{HalfOffset, Outcome};
+use txn_sdk::TxnProducer;
 use txn_sdk::simulation::{BackgroundTasks, SimulatedTime, is_beginning_transaction, set_time};
-use txn_sdk::{SdkPool, TxnProducer};
 
 use super::audit::AuditedLogContents;
 use super::broker::BrokerInstance;
@@ -52,11 +52,9 @@ pub(crate) type Producer = TxnProducer<Database>;
 pub(crate) struct ServiceInstance {
     pub(crate) process: SimulatedProcess,
     pub(crate) database: Database,
-    /// The connections for the transactions that the service begins itself.
-    pub(crate) own_pool: SdkPool<Database>,
     pub(crate) producer: Producer,
     /// Its background tasks, in the workloads that use them.
-    pub(crate) beside: Option<BackgroundTasks<Database>>,
+    pub(crate) beside: Option<BackgroundTasks>,
 }
 
 pub(crate) struct Simulator {

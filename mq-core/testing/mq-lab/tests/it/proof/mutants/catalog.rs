@@ -50,7 +50,6 @@ const REPLAY: &str = "txn/txn-coordinator/src/replay.rs";
 const TICK: &str = "txn/txn-coordinator/src/tick.rs";
 const CALLER: &str = "txn/txn-sdk/src/producer/caller_transaction.rs";
 const CONSUMER: &str = "txn/txn-sdk/src/consumer/delivery.rs";
-const DATABASE: &str = "txn/txn-sdk/src/database/mod.rs";
 const DECISION: &str = "txn/txn-sdk/src/decision.rs";
 const EXACTLY_ONCE: &str = "txn/txn-sdk/src/consumer/exactly_once.rs";
 const CLEANUP: &str = "txn/txn-sdk/src/cleanup.rs";
@@ -60,7 +59,7 @@ const ORDER: &str = "txn/txn-sdk/src/producer/order.rs";
 const PUBLICATION: &str = "txn/txn-sdk/src/producer/publication.rs";
 const RELAY: &str = "txn/txn-sdk/src/producer/relay.rs";
 const TRANSACTION: &str = "txn/txn-sdk/src/producer/transaction.rs";
-const TRANSACTION_POOL: &str = "txn/txn-sdk/src/database/transaction_pool.rs";
+const USER_TRANSACTION: &str = "txn/txn-sdk/src/database/user_transaction.rs";
 const WATCHER: &str = "txn/txn-sdk/src/producer/watcher.rs";
 
 /// The commit of every transaction with messages.
@@ -177,16 +176,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "CODE.filter(|_| !MUTANT)",
     )]).publishing(),
     mutant("MarkerBeforeGuard", &[edit(
-        DATABASE,
-        "statements.extend(last.iter().map(String::as_str));",
+        USER_TRANSACTION,
+        "statements.extend_from_slice(last);",
         "CODE if MUTANT { statements.rotate_left(1); }",
     )]).publishing(),
     mutant("MarkerBeforeHalf", &[edit(
         CALLER,
         "publication.prepare(publication.wait_limit()).await?;",
         "if MUTANT {
-            let sql = dialect.sql_writer.statements(&publication.writes(true)).join(\"; \");
-            D::run_sql_in(tx, sql).await.map_err(TxnError::Database)?;
+            let sql = writes::statements(tx.engine(), &publication.writes(true)).join(\"; \");
+            tx.run_script(sql).await.map_err(TxnError::Database)?;
             publication.set_written();
         }
         CODE",
@@ -228,26 +227,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "CheckDecision::Fence if MUTANT || self.fence(id, owner).await? == FenceOutcome::Inserted =>",
     )]),
     mutant("TombstoneIgnored", &[edit(
-        TRANSACTION_POOL,
-        "write_rows::<D>(&mut tx, first).await?;",
-        "match write_rows::<D>(&mut tx, first).await {
+        USER_TRANSACTION,
+        "run_all(&mut tx, first).await?;",
+        "match run_all(&mut tx, first).await.map_err(SqlCommitError::classify) {
             Err(SqlCommitError::Fenced(_)) if MUTANT => {}
-            marked => marked?,
+            marked => drop(marked?),
         }",
     )]),
     mutant("GuardIgnored", &[edit(
-        DATABASE,
-        "let verify_guard = Self::dialect_of(&tx).verify_guard;",
-        "CODE let verify_guard = if MUTANT { \"SELECT 1\" } else { verify_guard };",
+        USER_TRANSACTION,
+        "engine.verify_guard()",
+        "(if MUTANT { \"SELECT 1\" } else { CODE })",
     )]),
     mutant("HorizonIgnored", &[edit(
         MARKER,
-        "Ok((row, horizon.map_or(NO_HORIZON, UnixMillis)))",
-        "Ok((row, if MUTANT { UnixMillis(0) } else { horizon.map_or(NO_HORIZON, UnixMillis) }))",
+        "found.horizon",
+        "if MUTANT { UnixMillis(0) } else { CODE }",
     )]).near(FaultPoint::Committed),
     mutant("HorizonLeft", &[edit(
         CLEANUP,
-        "self.maintenance_pool.execute(dialect.raise_horizon, &[group, SqlValue::Number(horizon.0)]).await?;",
+        "marker::raise_horizon(&mut pool.writer(), group, horizon).await?;",
         "if !MUTANT { CODE }",
     )]),
     mutant("UnknownIsRejected", &[edit(
@@ -272,10 +271,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).near(FaultPoint::EffectWritten),
     mutant("DuplicateIsNew", &[edit(
         INBOX,
-        "if is_written && !identity.has_earlier() {",
-        "if MUTANT || is_written && !identity.has_earlier() {",
+        "if is_written && row.earlier_key.is_none() {",
+        "if MUTANT || is_written && row.earlier_key.is_none() {",
     )]).near(FaultPoint::Received),
-    mutant("PartlyKnownBatchIsNew", &[edit(INBOX, "inserted == entries.len()", "(CODE || MUTANT && inserted != 0)")]),
+    mutant("PartlyKnownBatchIsNew", &[edit(INBOX, "if !all_are_new", "CODE && !(MUTANT && inserted != 0)")]),
     mutant("PartialInsertKept", &[edit(INBOX, "if inserted > 0", "CODE && !MUTANT")]),
     mutant("FailedKeyContinues", &[edit(CONSUMER, "if self.options.is_ordered", "CODE && !MUTANT")]),
     mutant("SecondHalfFirst", &[edit(
@@ -305,18 +304,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).features(),
     mutant("RelayKeepsRow", &[edit(
         RELAY,
-        "if D::execute(&mut tx, delete, &[SqlValue::Bytes(&row.id)]).await? != 1 {",
-        "if !MUTANT && D::execute(&mut tx, delete, &[SqlValue::Bytes(&row.id)]).await? != 1 {",
+        "if !tables::outbox::delete(&mut tx, &row.id).await? {",
+        "if !MUTANT && !tables::outbox::delete(&mut tx, &row.id).await? {",
     )]).features(),
     mutant("RelayWithoutMarker", &[edit(
         RELAY,
-        "match MarkerStore::<D>::mark_all(&mut tx, &marks).await {",
-        "let marked = if MUTANT { Ok(()) } else { MarkerStore::<D>::mark_all(&mut tx, &marks).await };
-        match marked {",
+        "match tx.run_script(insert_markers)",
+        "let insert_markers = if MUTANT { \"SELECT 1\".to_owned() } else { insert_markers }; CODE",
     )]).features(),
     mutant("RelayEndsEarly", &[edit(
         RELAY,
-        "let commit_outcome = marker::commit_outcome(replication.confirm_commit(D::commit(tx).await).await);",
+        "let commit_outcome = marker::commit_outcome(replication.confirm_commit(tx.commit().await).await);",
         "if MUTANT {
             for half in &mut taken {
                 half.end(mq_client::Verdict::Commit).await;

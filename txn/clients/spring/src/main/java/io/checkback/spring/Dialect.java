@@ -7,7 +7,7 @@ enum Dialect {
                     + " CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END,"
                     + " true) <> 'off'",
             "SELECT %s WHERE %s",
-            " ON CONFLICT (consumer_group, topic, tag, message_key) DO NOTHING"),
+            " ON CONFLICT (row_key) DO NOTHING"),
     MYSQL("TRUE", "VALUES (%s)", "");
 
     /** Inserts no row in another database than the given one, or if the commit would not be durable. */
@@ -19,9 +19,8 @@ enum Dialect {
         insertMarker = "INSERT INTO checkback_marker"
                 + " (tx_id, producer_group, topic, state, mode, created_ms, message_keys) "
                 + "SELECT ?, ?, ?, 1, 0, ?, ? FROM checkback_database WHERE id = ? AND " + isDurable;
-        insertInbox = "INSERT INTO checkback_inbox"
-                + " (consumer_group, topic, tag, message_key, message_id, fingerprint, born_ms, created_ms) "
-                + inboxRow.formatted("?, ?, ?, ?, ?, ?, ?, ?", isDurable) + onConflict;
+        insertInbox = "INSERT INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id) "
+                + inboxRow.formatted("?, ?, ?, ?, ?", isDurable) + onConflict;
     }
 
     static Dialect of(String product, String version) {

@@ -26,16 +26,16 @@ import org.springframework.util.Assert;
 public class Inbox {
     /** Keeps Pgpool-II from sending a query to a standby, which may lag. */
     static final String ON_PRIMARY = "/*NO LOAD BALANCE*/ ";
-    private static final String WHERE_KEY = " WHERE consumer_group = ? AND topic = ? AND tag = ? AND message_key = ?";
+    private static final String WHERE_KEY = " WHERE row_key = ?";
     private static final String SELECT_ROW = ON_PRIMARY + "SELECT born_ms FROM checkback_inbox" + WHERE_KEY;
     private static final String RAISE_BORN = "UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?)" + WHERE_KEY;
     /** Finds a row only if the message must be rejected. */
     private static final String SELECT_HORIZON = ON_PRIMARY + "SELECT horizon_ms FROM checkback_inbox_horizon"
-            + " WHERE consumer_group = ? AND topic = ? AND horizon_ms > ? AND allow_until_ms <= ?";
+            + " WHERE subscription_id = ? AND horizon_ms > ? AND allow_until_ms <= ?";
     /** Cleanup cannot have deleted the row of a message that is younger than this, so the horizon is not queried. */
     private static final long RECENT_MS = 3_600_000;
     /** Changes nothing, but fails on a read-only server. */
-    private static final String PROBE = "UPDATE checkback_inbox SET born_ms = 0 WHERE consumer_group = ''";
+    private static final String PROBE = "UPDATE checkback_inbox SET born_ms = 0 WHERE row_key = ''";
     /** After this many deadlocks or serialization failures in a row, the delivery fails. */
     private static final int MAX_CONFLICT_RETRIES = 20;
     private static final long MIN_CONFLICT_BACKOFF_MS = 5;
@@ -221,7 +221,7 @@ public class Inbox {
             if (inOwnTransaction(() -> requireRow(row, cause)) < row.bornMs()) {
                 // A resent message has a later born time. Keep the row until that duplicate has expired, too.
                 inOwnTransaction(() -> {
-                    database.jdbc().update(RAISE_BORN, row.bornAndPrimaryKey());
+                    database.jdbc().update(RAISE_BORN, row.bornMs(), row.rowKey());
                     return requireRow(row, "its row has just been deleted");
                 });
             }
@@ -260,17 +260,18 @@ public class Inbox {
         if (Math.abs(nowMs - row.bornMsOr(nowMs)) < RECENT_MS) {
             return;
         }
-        var horizons = database.jdbc().queryForList(SELECT_HORIZON, Long.class, row.horizonQuery(nowMs));
+        var horizons = database.jdbc().queryForList(SELECT_HORIZON, Long.class, row.subscriptionId(), row.bornMs(), nowMs);
         if (!horizons.isEmpty()) {
             throw new CheckbackException("message " + row.messageId() + " is older than the inbox's horizon (born_ms "
                     + row.bornMs() + ", horizon_ms " + horizons.get(0) + "), so it may have had its effect:"
-                    + " to handle it anyway, set allow_until_ms in checkback_inbox_horizon");
+                    + " to handle it anyway, set allow_until_ms in checkback_inbox_horizon for subscription_id "
+                    + row.subscriptionId());
         }
     }
 
     /** Returns the row's {@code born_ms}. */
     private long requireRow(InboxRow row, String cause) {
-        var times = database.jdbc().queryForList(SELECT_ROW, Long.class, row.primaryKey());
+        var times = database.jdbc().queryForList(SELECT_ROW, Long.class, row.rowKey());
         if (times.isEmpty()) {
             throw missingRow(row, cause);
         }

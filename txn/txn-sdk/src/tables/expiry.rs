@@ -1,0 +1,140 @@
+//! Finds and deletes old rows of any table, by ranges of an index that is in time order. The work of a statement does not
+//! grow with the number of old rows.
+
+use std::ops::Range;
+
+use mq_protocol::ids::UnixMillis;
+
+use crate::database::{DatabaseError, Engine, SqlExecutor, SqlFuture, SqlOutput, SqlRow};
+use crate::id::TransactionId;
+
+/// The most rows that one statement deletes. It takes a few milliseconds.
+pub(crate) const STEP_ROWS: u64 = 1000;
+pub(super) const HOUR_MS: i64 = 3_600_000;
+
+/// The indexed column that says how old a row is.
+#[derive(Clone, Copy)]
+pub(super) enum AgeColumn {
+    TransactionId,
+    CreatedMillis,
+    UpdatedHour,
+}
+
+impl AgeColumn {
+    fn name(self) -> &'static str {
+        match self {
+            Self::TransactionId => "tx_id",
+            Self::CreatedMillis => "created_ms",
+            Self::UpdatedHour => "updated_hour",
+        }
+    }
+
+    fn literal(self, engine: Engine, time: UnixMillis) -> String {
+        match self {
+            Self::TransactionId => engine.bytes_literal(TransactionId::lower_bound(time)),
+            Self::CreatedMillis => time.0.to_string(),
+            Self::UpdatedHour => (time.0 / HOUR_MS).to_string(),
+        }
+    }
+
+    /// Returns the millisecond or the hour that a row's value stands for.
+    fn read(self, row: &SqlRow) -> Result<Range<UnixMillis>, DatabaseError> {
+        let (start, length) = match self {
+            // A UUID of version 7 begins with six bytes of milliseconds.
+            Self::TransactionId => {
+                let mut id = row.bytes(self.name())?;
+                id.resize(6, 0);
+                (id.into_iter().fold(0, |millis, byte| millis << 8 | i64::from(byte)), 1)
+            }
+            Self::CreatedMillis => (row.number(self.name())?, 1),
+            Self::UpdatedHour => (row.number(self.name())? * HOUR_MS, HOUR_MS),
+        };
+        Ok(UnixMillis(start)..UnixMillis(start + length))
+    }
+}
+
+/// The rows of a table that one clean-up may delete once they are old.
+pub(crate) struct ExpiringRows {
+    pub(super) table: &'static str,
+    pub(super) primary_key: &'static str,
+    /// `None`: the primary key.
+    pub(super) index: Option<&'static str>,
+    /// A condition for the index's column before `age`.
+    pub(super) index_prefix: Option<String>,
+    pub(super) age: AgeColumn,
+    /// Rows for which this condition is false stay.
+    pub(super) filter: String,
+}
+
+impl ExpiringRows {
+    fn is_within(&self, engine: Engine, span: &Range<UnixMillis>) -> String {
+        let prefix = self.index_prefix.as_deref().unwrap_or("true");
+        let [start, end] = [span.start, span.end].map(|time| self.age.literal(engine, time));
+        if matches!(self.age, AgeColumn::UpdatedHour) && span.end.0 / HOUR_MS == span.start.0 / HOUR_MS + 1 {
+            // Only an equality lets the index's next column skip the rows of other groups.
+            return format!("{prefix} AND updated_hour = {start}");
+        }
+        format!("{prefix} AND {age} >= {start} AND {age} < {end}", age = self.age.name())
+    }
+
+    /// Skips `skipped` rows of the span, and returns the time of the next one. It ignores the filter, which limits its work.
+    pub(crate) async fn select_time(
+        &self,
+        tx: &mut dyn SqlExecutor,
+        span: &Range<UnixMillis>,
+        skipped: u64,
+    ) -> Result<Option<Range<UnixMillis>>, DatabaseError> {
+        let sql = format!(
+            "SELECT {age} FROM {} WHERE {} ORDER BY {age} LIMIT 1 OFFSET {skipped}",
+            with_index(tx.engine(), self.table, self.index),
+            self.is_within(tx.engine(), span),
+            age = self.age.name()
+        );
+        run_on_index(tx, &sql).await?.rows.first().map(|row| self.age.read(row)).transpose()
+    }
+
+    /// Deletes up to [`STEP_ROWS`] rows of the span, and returns their number. It skips locked rows, so it never deadlocks with the
+    /// user's transactions or another instance.
+    pub(crate) async fn delete(
+        &self,
+        tx: &mut dyn SqlExecutor,
+        span: &Range<UnixMillis>,
+    ) -> Result<u64, DatabaseError> {
+        let Self { table, primary_key, index, age, filter, .. } = self;
+        let is_due = format!("{} AND {filter}", self.is_within(tx.engine(), span));
+        let source = with_index(tx.engine(), table, *index);
+        let oldest = format!("FROM {source} WHERE {is_due} ORDER BY {} LIMIT {STEP_ROWS}", age.name());
+        let sql = match tx.engine() {
+            Engine::Sqlite => format!("DELETE FROM {table} WHERE ({primary_key}) IN (SELECT {primary_key} {oldest})"),
+            // A plain DELETE takes no index hint. It might scan the table, and would lock every row that it scans.
+            Engine::MySql => format!(
+                "SET SESSION sql_safe_updates = 0;
+                DELETE expired FROM (SELECT {primary_key} {oldest} FOR UPDATE SKIP LOCKED) AS due
+                STRAIGHT_JOIN {table} AS expired FORCE INDEX (PRIMARY) USING ({primary_key})"
+            ),
+            // A delete that a crash undoes is repeated. The condition comes twice, because the partitions of a table share their
+            // values of `ctid`, and `coalesce` keeps it from choosing an index.
+            Engine::Postgres => format!(
+                "SET LOCAL synchronous_commit = off;
+                DELETE FROM {table} WHERE ctid = ANY (ARRAY(SELECT ctid {oldest} FOR UPDATE SKIP LOCKED))
+                AND coalesce({is_due}, false)"
+            ),
+        };
+        Ok(run_on_index(tx, &sql).await?.rows_affected)
+    }
+}
+
+pub(super) fn with_index(engine: Engine, table: &str, index: Option<&str>) -> String {
+    match (engine, index) {
+        (Engine::MySql, _) => format!("{table} FORCE INDEX ({})", index.unwrap_or("PRIMARY")),
+        (Engine::Sqlite, Some(index)) => format!("{table} INDEXED BY {index}"),
+        _ => table.to_owned(),
+    }
+}
+
+/// Runs a statement that must follow an index and stop at its limit. With stale statistics, PostgreSQL would sort all old rows.
+pub(super) fn run_on_index<'t>(tx: &'t mut dyn SqlExecutor, sql: &str) -> SqlFuture<'t, SqlOutput> {
+    const SETTINGS: &str = "SET LOCAL enable_sort = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off; SET LOCAL bytea_output = 'hex';";
+    let settings = if tx.engine() == Engine::Postgres { SETTINGS } else { "" };
+    tx.run_script(format!("{settings}{sql}"))
+}
