@@ -488,8 +488,8 @@ replay-apache: apache target/java-clients/java-clients.jar ## Public bug reports
 	@MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab replay-apache $(ARGS)
 
 .PHONY: bench-txn
-bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, beside outbox tables and the Java client; ARGS="--only half-messages"
-	@$(laboratory) txn --dir target $(ARGS)
+bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, beside outbox tables and the Java client; ARGS="--only half-messages"; OTHER=/directory has an older mq-lab
+	@$(laboratory) txn --dir target $(if $(OTHER),--other $(OTHER)/mq-lab) $(ARGS)
 
 .PHONY: bench-order
 bench-order: postgres ## Transactions in commit order and the ordered consumer on PostgreSQL, with their goals; about 90 s
@@ -497,11 +497,12 @@ bench-order: postgres ## Transactions in commit order and the ordered consumer o
 
 # A missed goal fails the target only after all benchmarks have run.
 .PHONY: bench-peak
-bench-peak: postgres mysql ## The inbox, a group's rate and cold reads, with their goals; OTHER=/directory has an older mq and mq-lab for the ratios
-	@$(dist) --bin mq --bin mq-lab
-	@status=0; \
+bench-peak: postgres mariadb mysql ## The inbox, its expiry, a group's rate and cold reads, with their goals; OTHER=/directory has an older mq, mq-lab and txn-checker for the ratios
+	@$(dist) --bin mq --bin mq-lab --bin txn-checker
+	@status=0; export TXN_CHECKER_BIN=$(CURDIR)/target/dist/txn-checker; \
 	bench() { MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench "$$@" --dir target || status=1; }; \
 	bench inbox $(if $(OTHER),--other $(OTHER)/mq-lab); \
+	bench expiry $(if $(OTHER),--other $(OTHER)); \
 	bench rate; \
 	bench cold $(if $(OTHER),--other $(OTHER)/mq); \
 	$(if $(OTHER),bench builds --only remoting --runs 6 $(OTHER)/mq;) \

@@ -24,10 +24,15 @@ pub struct CheckerProcess {
 impl CheckerProcess {
     /// Prepares a checker that logs into `directory`. `arguments` are all but `--listen`. [`CheckerProcess::start`] runs it.
     pub fn new(directory: &Path, arguments: &[&str]) -> Result<Self> {
+        let given = std::env::var_os("TXN_CHECKER_BIN").map(|path| Ok(PathBuf::from(path)));
+        Self::from_program(&given.unwrap_or_else(|| workspace_binary("txn-checker"))?, directory, arguments)
+    }
+
+    /// Prepares the checker of another build.
+    pub fn from_program(program: &Path, directory: &Path, arguments: &[&str]) -> Result<Self> {
         let [port] = free_ports()?;
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let given = std::env::var_os("TXN_CHECKER_BIN").map(|path| Ok(PathBuf::from(path)));
-        let mut command = Command::new(given.unwrap_or_else(|| workspace_binary("txn-checker"))?);
+        let mut command = Command::new(program);
         command.args(arguments).args(["--listen", &listen.to_string()]);
         let child = LoggedChild::new("txn-checker", directory.join(format!("txn-checker-{port}.log")));
         Ok(Self { listen, command, child })

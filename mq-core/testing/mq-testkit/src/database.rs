@@ -311,9 +311,14 @@ impl DatabaseServer {
         Ok(())
     }
 
+    /// The id of the server's main process, once it has started.
+    #[must_use]
+    pub fn process_id(&self) -> Option<u32> {
+        std::fs::read_to_string(self.directory.join("started")).ok()?.trim().parse().ok()
+    }
+
     fn has_ended(&self) -> bool {
-        let Ok(pid) = std::fs::read_to_string(self.directory.join("started")) else { return false };
-        !pid.is_empty() && !Path::new("/proc").join(pid.trim()).exists()
+        self.process_id().is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists())
     }
 }
 

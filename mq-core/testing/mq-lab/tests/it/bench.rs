@@ -7,6 +7,22 @@ use mq_testkit::process::mq_binary;
 /// The laboratory's brokers have log files of 1 GiB, which take seconds to reserve in memory.
 const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
 
+/// Returns what a benchmark prints.
+fn run_bench(line: &str, more_arguments: &[&str]) -> String {
+    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
+    let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
+        .arg("bench")
+        .args(line.split(' '))
+        .args(more_arguments)
+        .arg("--dir")
+        .arg(directory.path())
+        .env("MQ_BIN", mq_binary().expect("mq builds").as_os_str())
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("it starts");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
 #[test]
 fn builds_are_compared_on_both_protocols_without_leaving_files() {
     let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
@@ -30,47 +46,28 @@ fn builds_are_compared_on_both_protocols_without_leaving_files() {
 
 #[test]
 fn group_rate_is_measured_against_its_goals() {
-    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
-    let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
-        .args(["bench", "rate", "--seconds", "10", "--dir"])
-        .arg(directory.path())
-        .env("MQ_BIN", mq_binary().expect("mq builds").as_os_str())
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("it starts");
-    let table = String::from_utf8_lossy(&output.stdout);
+    let table = run_bench("rate --seconds 10", &[]);
     assert_eq!(table.matches("in any 10 s").count(), 3, "{table}");
 }
 
 #[test]
 fn commit_order_is_measured_against_its_goals() {
-    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
-    let mq = mq_binary().expect("mq builds");
-    let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
-        .args(["bench", "txn", "--only", "commit-order", "--runs", "1", "--seconds", "2", "--warmup", "0"])
-        .args(["--workers", "4", "--dir"])
-        .arg(directory.path())
-        .env("MQ_BIN", mq.as_os_str())
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("it starts");
-    let table = String::from_utf8_lossy(&output.stdout);
+    let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --warmup 0 --workers 4", &[]);
     assert_eq!(table.matches("at least").count(), 3, "{table}");
 }
 
 #[test]
 fn inbox_is_judged_beside_another_build() {
-    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
-    let mq = mq_binary().expect("mq builds");
-    let lab = env!("CARGO_BIN_EXE_mq-lab");
-    let output = Command::new(lab)
-        .args(["bench", "inbox", "--only", "postgres", "--runs", "1", "--seconds", "1", "--backlog", "100000"])
-        .args(["--other", lab, "--dir"])
-        .arg(directory.path())
-        .env("MQ_BIN", mq.as_os_str())
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("it starts");
-    let table = String::from_utf8_lossy(&output.stdout);
+    let table = run_bench(
+        "inbox --only postgres --runs 1 --seconds 1 --backlog 100000",
+        &["--other", env!("CARGO_BIN_EXE_mq-lab")],
+    );
     assert_eq!(table.matches(" met").count(), 4, "{table}");
+}
+
+#[test]
+fn expiry_under_load_is_judged() {
+    let table =
+        run_bench("expiry --only rate --engine postgres --runs 1 --seconds 1 --backlog 100000 --full-rows 200000", &[]);
+    assert_eq!(table.matches(" met").count(), 2, "{table}");
 }

@@ -4,6 +4,7 @@ mod apache;
 mod builds;
 mod cluster;
 mod cold;
+mod expiry;
 mod inbox;
 mod languages;
 mod names;
@@ -38,7 +39,9 @@ enum BenchSubcommand {
     TxnService(txn::service::TxnServiceBenchOptions),
     /// Measures how fast the SDK's consumer drains a backlog into each database, and how soon a commit has its effect.
     Inbox(inbox::InboxBenchOptions),
-    /// Runs the consumer that `inbox` measures.
+    /// Measures what an inbox row costs to store and to delete, and a consumer's rate while rows expire, with their goals.
+    Expiry(expiry::ExpiryBenchOptions),
+    /// Runs the consumer that `inbox` and `expiry` measure.
     #[command(hide = true)]
     InboxService(inbox::service::InboxServiceBenchOptions),
     /// Measures a Spring service with our starter, checker and broker beside the official producer on Apache's, with its goals.
@@ -62,6 +65,7 @@ pub(crate) fn run(options: BenchOptions) -> Result<()> {
         BenchSubcommand::Txn(options) => txn::compare(&options),
         BenchSubcommand::TxnService(options) => txn::service::run(&options),
         BenchSubcommand::Inbox(options) => inbox::compare(&options),
+        BenchSubcommand::Expiry(options) => expiry::compare(&options),
         BenchSubcommand::InboxService(options) => inbox::service::run(&options),
         BenchSubcommand::Languages(options) => languages::compare(&options),
         BenchSubcommand::Rate(options) => rate::measure(&options),

@@ -133,8 +133,13 @@ impl InboxBench<'_> {
         command.args(["--metric", &argument_value(&metric), "--database", &url]);
         command.args(["--name-servers", self.name_servers, "--group", &name]);
         command.args(["--seconds", &self.options.seconds.to_string(), "--backlog", &self.options.backlog.to_string()]);
-        let output = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?.wait_with_output().await?;
-        ensure!(output.status.success(), "the service ended with {}", output.status);
-        String::from_utf8(output.stdout)?.trim().parse::<f64>().context("the service printed no number")
+        run_and_read_metric(&mut command).await
     }
+}
+
+/// Runs a command for `inbox-service` to its end, and returns the number that it printed.
+pub(super) async fn run_and_read_metric(command: &mut Command) -> Result<f64> {
+    let output = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?.wait_with_output().await?;
+    ensure!(output.status.success(), "the service ended with {}", output.status);
+    String::from_utf8(output.stdout)?.trim().parse::<f64>().context("the service printed no number")
 }

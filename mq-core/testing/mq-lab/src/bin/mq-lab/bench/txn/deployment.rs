@@ -1,4 +1,4 @@
-//! The servers of `txn`, `inbox` and `languages`: a database and a broker that both sync to disk.
+//! The servers of `txn`, `inbox`, `expiry` and `languages`: a database and a broker that both sync to disk.
 //! A message counts as published when the broker's consumer has received it.
 
 use std::collections::HashMap;
@@ -26,7 +26,7 @@ const PROBE_ORDER: u64 = 0;
 pub(crate) struct DeployedDatabase {
     pub(crate) engine: DatabaseEngine,
     pub(crate) url: String,
-    _server: Option<DatabaseServer>,
+    server: Option<DatabaseServer>,
 }
 
 impl DeployedDatabase {
@@ -34,7 +34,7 @@ impl DeployedDatabase {
     pub(crate) async fn start(engine: DatabaseEngine, directory: &Path) -> Result<Self> {
         match engine {
             DatabaseEngine::Sqlite => {
-                Ok(Self { engine, url: format!("sqlite://{}", directory.join("shop.db").display()), _server: None })
+                Ok(Self { engine, url: format!("sqlite://{}", directory.join("shop.db").display()), server: None })
             }
             DatabaseEngine::Postgres => {
                 // `inbox` reads its latency from the times of commits.
@@ -42,16 +42,20 @@ impl DeployedDatabase {
                 let server = DatabaseServer::start_with_tcp(DatabaseKind::Postgres, &settings)?;
                 let mut admin = PgConnection::connect(&server.url(None)).await?;
                 sqlx::raw_sql("ALTER ROLE root PASSWORD 'bench'").execute(&mut admin).await?;
-                Ok(Self { engine, url: server.tcp_url("root:bench", "postgres"), _server: Some(server) })
+                Ok(Self { engine, url: server.tcp_url("root:bench", "postgres"), server: Some(server) })
             }
             DatabaseEngine::MariaDb | DatabaseEngine::MySql => {
                 let kind = if engine == DatabaseEngine::MySql { DatabaseKind::MySql } else { DatabaseKind::MariaDb };
                 let server = DatabaseServer::start_with_tcp(kind, &[])?;
                 let mut admin = MySqlConnection::connect(&server.url(None)).await?;
                 sqlx::raw_sql("CREATE DATABASE shop").execute(&mut admin).await?;
-                Ok(Self { engine, url: server.tcp_url("root", "shop") + "?ssl-mode=disabled", _server: Some(server) })
+                Ok(Self { engine, url: server.tcp_url("root", "shop") + "?ssl-mode=disabled", server: Some(server) })
             }
         }
+    }
+
+    pub(crate) fn process_id(&self) -> Result<u32> {
+        self.server.as_ref().and_then(DatabaseServer::process_id).context("the database has no server")
     }
 
     /// Creates an empty database beside this one, and returns its URL.

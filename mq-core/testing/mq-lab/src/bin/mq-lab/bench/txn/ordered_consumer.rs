@@ -35,7 +35,7 @@ pub(super) async fn measure(options: &TxnBenchOptions) -> Result<Measurement> {
         Box::pin(fill_topic(&broker.name_servers, topic, backlog, (topic == KEYED_TOPIC).then_some(KEYS))).await?;
     }
 
-    let inbox = Inbox::new(PgPoolOptions::new().max_connections(CONCURRENCY as u32).connect(&database.url).await?);
+    let inbox = Inbox::new(PgPoolOptions::new().max_connections(CONCURRENCY as u32 + 1).connect(&database.url).await?);
     let mut rates = [Vec::new(), Vec::new()];
     for (run, turn) in alternating_order(options.runs, TOPICS.len()).enumerate() {
         // A new group reads the backlog from its start.

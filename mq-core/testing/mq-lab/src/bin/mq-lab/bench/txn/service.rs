@@ -1,5 +1,6 @@
 //! The measured service, as a process of its own. Each transaction writes a row and publishes an order. The service prints
 //! when its measured time begins and ends, and then a line for each [`CommittedOrder`].
+//! Later builds call it as their reference, so they depend on its options.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -47,6 +48,9 @@ pub(crate) struct TxnServiceBenchOptions {
     warmup: f64,
     #[arg(long)]
     seconds: f64,
+    /// Turns the pool's `test_before_acquire` off.
+    #[arg(long)]
+    no_ping: bool,
 }
 
 #[tokio::main]
@@ -110,7 +114,7 @@ enum Publisher<D: OrderDatabase> {
 impl<D: OrderDatabase> OrderService<D> {
     async fn start(options: &TxnServiceBenchOptions) -> Result<Arc<Self>> {
         let TxnServiceBenchOptions { mode, workload, workers, .. } = *options;
-        let database = D::open(&options.database, workers).await?;
+        let database = D::open_with(&options.database, workers, !options.no_ping).await?;
         let sdk = TxnProducer::builder(&options.name_servers).group("bench-shop").topics([TOPIC]);
         let sdk = sdk.database(database.clone());
         let publisher = match mode {
