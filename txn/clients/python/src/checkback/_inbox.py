@@ -230,7 +230,7 @@ async def _require_remembered(transaction: _sql.Transaction, row: _sql.Parameter
             f"message {message.id} of {message.topic} is older than the inbox's horizon (born_ms {born_ms}, "
             f"horizon_ms {horizon[0]}), so it may have had its effect: "
             "to handle it anyway, set allow_until_ms in checkback_inbox_horizon "
-            f"for subscription_id {row['subscription_id']}"
+            f"for subscription_id {row['subscription_id']!r}"
         )
 
 
