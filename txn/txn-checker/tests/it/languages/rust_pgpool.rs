@@ -8,8 +8,8 @@ use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::pgpool::Pgpool;
 use sqlx::{PgPool, postgres::PgPoolOptions};
 use txn_sdk::{
-    Consumer, DeliveryResult, Inbox, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Message, Msg, Transaction,
-    TransactionId, Verdict,
+    Consumer, DeliveryResult, Inbox, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Message, Msg, TransactionId,
+    Verdict,
 };
 
 async fn start_pgpool() -> Result<([DatabaseServer; 2], Pgpool)> {
@@ -24,25 +24,25 @@ async fn start_pgpool() -> Result<([DatabaseServer; 2], Pgpool)> {
 }
 
 #[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
-async fn health_check_does_not_mistake_the_standby_for_the_database() -> Result<()> {
+async fn read_only_check_does_not_mistake_the_standby_for_the_database() -> Result<()> {
     static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
     let (_servers, pgpool) = Box::pin(start_pgpool()).await?;
-    let options = PgPoolOptions::new().after_connect(|_, _| {
+    let options = PgPoolOptions::new().max_connections(1).after_connect(|_, _| {
         CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         Box::pin(async { Ok(()) })
     });
     let inbox = Inbox::new(options.connect_lazy(&pgpool.url("postgres"))?);
-    let [first, second] = [inbox.clone(), inbox].map(|inbox| {
-        let consumer = Consumer::builder("127.0.0.1:1").group("points").inbox(inbox);
-        consumer.on("ORDER_PAID", async |_: &mut Transaction<PgPool>, _: Msg<u32>| anyhow::Ok(()))
-    });
-
-    // The start runs one health check. If that finds a read-only server, the inbox replaces its connections.
-    Box::pin(first.run_until(async {})).await?;
-    let connections = CONNECTIONS.load(Ordering::Relaxed);
+    let consumer = Consumer::builder("127.0.0.1:1").group("points").inbox(inbox);
+    let consumer = consumer.on("ORDER_PAID", async |_, _: Msg<u32>| Ok(()));
+    Box::pin(consumer.prepare()).await?;
     let message = ReceivedMessage::undelivered(Message::new("ORDER_PAID", "1"));
-    assert_eq!(second.deliver(message.clone()).await, DeliveryResult::Done);
-    assert_eq!(second.deliver(message).await, DeliveryResult::Duplicate);
+    assert_eq!(consumer.deliver(message.clone()).await, DeliveryResult::Done);
+
+    // A duplicate's rollback runs the query of the health check. If that finds a read-only server, the connections are replaced.
+    let connections = CONNECTIONS.load(Ordering::Relaxed);
+    for _ in 0..2 {
+        assert_eq!(consumer.deliver(message.clone()).await, DeliveryResult::Duplicate);
+    }
     assert_eq!(CONNECTIONS.load(Ordering::Relaxed), connections);
     Ok(())
 }
