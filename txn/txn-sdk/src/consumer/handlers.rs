@@ -12,7 +12,9 @@ use super::{AtLeastOnce, Consumer, DeliveryMode, Inbox, Subscription};
 use crate::database::Database;
 use crate::producer::Transaction;
 
-/// What a handler returns. `?` converts other errors, so wrap a call that returns `sqlx::Result` as `Ok(call().await?)`.
+/// What a handler returns: an `anyhow::Result<()>`.
+///
+/// `?` converts other errors, so wrap a call that returns `sqlx::Result` as `Ok(call().await?)`.
 pub type HandlerResult = anyhow::Result<()>;
 
 /// A message with its body read as JSON, or with its [`RawBody`].

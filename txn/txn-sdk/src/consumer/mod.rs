@@ -197,7 +197,8 @@ impl Consumer<AtLeastOnce> {
 }
 
 impl<M: DeliveryMode, S> Consumer<M, S> {
-    /// Passes `&T` as the first argument to the handlers that are added after this call. So they can be methods of `T`.
+    /// Passes `&T` as the first argument to the handlers that are added after this call. So they can be methods of `T`,
+    /// or closures such as `async |state, tx, paid: Msg<OrderPaid>| …`.
     pub fn with_state<T>(self, state: Arc<T>) -> Consumer<M, Arc<T>> {
         let Self { group, mode, handlers, options, subscriptions, counters, suspects, shards, .. } = self;
         Consumer { group, mode, state, handlers, options, subscriptions, counters, suspects, shards }

@@ -136,7 +136,8 @@ impl TxnProducer<CustomChecker> {
 
 impl<D: Database> TxnProducer<D> {
     /// Starts a producer of this [group](TxnProducerBuilder::group) with the default options, which
-    /// [`TxnProducer::builder`] can change. `topics` are all topics that it sends to.
+    /// [`TxnProducer::builder`] can change. `topics` are all topics that it sends to. You can publish at once. With its default
+    /// settings, the broker creates a missing topic.
     ///
     /// # Errors
     ///

@@ -34,8 +34,8 @@ const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(100);
 
 /// An open database transaction whose messages are published if and only if it commits.
 ///
-/// It dereferences to the connection, like a transaction of sqlx: run statements on `&mut *tx`. With sea-orm it implements
-/// `ConnectionTrait` and `TransactionTrait`, so pass `&tx`, or `tx` in a handler.
+/// It dereferences to the connection, like a transaction of sqlx: run statements on `&mut *tx`, or `&mut **tx` in a handler.
+/// With sea-orm it implements `ConnectionTrait` and `TransactionTrait`, so pass `&tx`, or `tx` in a handler.
 ///
 /// Do not end the transaction with a statement. If it is dropped, it is rolled back and its messages are
 /// cancelled.
