@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
-    DatabaseError, Engine, SdkPool, SqlCommitError, SqlTransaction, SqlTransactionPurpose,
+    DatabaseError, Engine, SdkPool, SqlCommitError, SqlOutput, SqlTransaction, SqlTransactionPurpose,
     lease::run_all,
     replication::{ReplicationBarrier, ServerSample, select_primary},
 };
@@ -56,17 +56,23 @@ impl UserTransaction {
             Ok(barrier) => barrier,
             Err(error) => {
                 let _ = self.tx.rollback().await;
-                return Err(match SqlCommitError::classify(error) {
-                    // COMMIT was not sent, so the transaction did not commit.
-                    SqlCommitError::Unknown(error) => SqlCommitError::Rejected(error),
-                    known => known,
-                });
+                return Err(error);
             }
         };
         barrier.confirm_commit(self.tx.commit().await).await
     }
 
-    async fn prepare_commit(&mut self, last: &[String]) -> Result<ReplicationBarrier, DatabaseError> {
+    async fn prepare_commit(&mut self, last: &[String]) -> Result<ReplicationBarrier, SqlCommitError> {
+        // Until the guard has responded, a lost connection proves no rollback. The user's own COMMIT or DDL may have committed.
+        let primary = self.verify_and_run(last).await.map_err(SqlCommitError::classify)?;
+        self.pool
+            .barrier_for(&mut self.tx, primary, Some(&self.expected_server))
+            .await
+            .map_err(SqlCommitError::Rejected)
+    }
+
+    /// Verifies the guard, runs the statements `last`, and returns the output of [`select_primary`].
+    async fn verify_and_run(&mut self, last: &[String]) -> Result<SqlOutput, DatabaseError> {
         let engine = self.pool.engine();
         let mut statements = vec![engine.verify_guard().to_owned()];
         statements.extend_from_slice(last);
@@ -76,8 +82,7 @@ impl UserTransaction {
             }
         }
         statements.push(select_primary(engine));
-        let primary = run_all(&mut self.tx, &statements).await?;
-        self.pool.barrier_for(&mut self.tx, primary, Some(&self.expected_server)).await
+        run_all(&mut self.tx, &statements).await
     }
 
     pub(crate) async fn rollback(self) -> Result<(), DatabaseError> {

@@ -25,6 +25,7 @@ on_database_servers!(
     slow_handler_is_not_cut_off,
     statement_that_waits_for_a_lock_is_not_cut_off,
     silent_commit_ends_in_doubt_and_releases_its_locks,
+    silence_after_the_users_own_commit_loses_no_message,
     cleanup_continues_after_a_silent_statement,
     relay_continues_after_a_silent_statement,
 );
@@ -108,6 +109,18 @@ async fn silent_commit_ends_in_doubt_and_releases_its_locks<D: TestDatabase>(eng
     // The tombstone needs the marker's lock.
     assert_eq!(broker.settle(0).await, Verdict::Rollback);
     pay(&txn, message()).await.unwrap();
+}
+
+async fn silence_after_the_users_own_commit_loses_no_message<D: TestDatabase>(engine: DatabaseEngine) {
+    let (_direct, proxy, database) = proxied(engine).await;
+    let broker = FakeBroker::start().await;
+    let txn = producer(&broker, database.open::<D>().await, Duration::ZERO).await;
+    let mut tx = txn.begin_with(message()).await.unwrap();
+    D::run(&mut tx, "COMMIT").await.unwrap();
+    proxy.silence_open_connections();
+    let result = timeout(TIMEOUT, tx.commit()).await.unwrap();
+    assert!(matches!(result, Err(CommitError::InDoubt(_))), "{result:?}");
+    assert_eq!(broker.settle(0).await, Verdict::Commit);
 }
 
 async fn cleanup_continues_after_a_silent_statement<D: TestDatabase>(engine: DatabaseEngine) {

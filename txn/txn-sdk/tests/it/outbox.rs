@@ -28,6 +28,7 @@ on_all_databases!(
     outbox_is_relayed_in_order_when_a_broker_returns,
     a_half_that_did_reach_the_broker_is_rolled_back_and_its_copy_relayed,
     work_that_fails_leaves_nothing_in_the_outbox,
+    large_message_is_not_written_after_its_transaction_has_ended,
     transaction_is_rejected_when_the_outbox_is_full,
     invalid_message_never_enters_the_outbox,
     one_transaction_tries_a_silent_broker_again,
@@ -162,6 +163,19 @@ async fn work_that_fails_leaves_nothing_in_the_outbox<D: TestDatabase>(engine: D
     broker.on_send(SendBehavior::Store);
     eventually("relayed", async || file.count(WAITING).await == 0).await;
     eventually("published", async || broker.published() == keys([1, 4])).await;
+}
+
+/// A large row has a round trip of its own, in which it would commit by itself.
+async fn large_message_is_not_written_after_its_transaction_has_ended<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, file, txn) = set_up::<D>(engine).await;
+    broker.on_send(DOWN);
+    for (statement, rows) in [("ROLLBACK", 0), (producer::INSERT_ORDER, 1)] {
+        let mut tx = txn.begin().await.unwrap();
+        tx.publish(Message::new("ORDER_PAID", "x".repeat(1 << 20))).unwrap();
+        D::run(&mut tx, statement).await.unwrap();
+        assert_eq!(tx.commit().await.is_ok(), rows == 1, "{statement}");
+        assert_eq!(file.count(WAITING).await, rows, "{statement}");
+    }
 }
 
 async fn transaction_is_rejected_when_the_outbox_is_full<D: TestDatabase>(engine: DatabaseEngine) {
