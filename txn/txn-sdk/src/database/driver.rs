@@ -114,6 +114,7 @@ pub(super) trait SqlxConnection: Any + Send {
     /// Begins a transaction with a script, or a savepoint without one.
     fn begin_level(&mut self, script: Option<String>) -> BoxFuture<'_, sqlx::Result<()>>;
     fn commit_level(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
+    fn rollback_level(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
     /// Queues a rollback of the innermost level. The driver runs it before the next statement.
     fn queue_rollback(&mut self);
     fn disconnect(self: Box<Self>) -> BoxFuture<'static, sqlx::Result<()>>;
@@ -197,6 +198,10 @@ macro_rules! sqlx_driver {
 
             fn commit_level(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
                 Box::pin(<sqlx::$driver as sqlx::Database>::TransactionManager::commit(self))
+            }
+
+            fn rollback_level(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
+                Box::pin(<sqlx::$driver as sqlx::Database>::TransactionManager::rollback(self))
             }
 
             fn queue_rollback(&mut self) {

@@ -27,7 +27,8 @@ pub enum SqlTransactionPurpose {
     Read,
     /// It may wait for a lock, so it leaves a connection to the others.
     Write,
-    /// A user's transaction or a readiness probe waits for it, so it may take the last connection.
+    /// A user's transaction or a readiness probe waits for it, so it may take the last connection. The caller checks that the
+    /// server is a primary before it writes.
     UrgentWrite,
     /// A write that locks no gaps on MySQL. Other groups insert into the gap before the oldest row of an inbox.
     Cleanup,

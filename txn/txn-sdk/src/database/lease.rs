@@ -112,13 +112,17 @@ impl ConnectionLease {
 
     async fn try_rollback(&mut self) -> Result<(), DatabaseError> {
         let depth = self.depth().await?;
-        self.driver().as_dyn().queue_rollback();
         let is_sqlite = self.engine() == Engine::Sqlite;
+        let has_seen_all_errors = self.acquired().reserved_since.is_some() && !self.is_abandoned;
+        if has_seen_all_errors && depth == 1 && !is_sqlite {
+            return self.call(|driver| driver.as_dyn().rollback_level()).await;
+        }
+        self.driver().as_dyn().queue_rollback();
         if depth != 1 {
             // A begin that has failed halfway is not counted. SQLite's ROLLBACK fails unless a transaction is open.
             self.run_script(if is_sqlite { "SAVEPOINT checkback; ROLLBACK" } else { "ROLLBACK" }.to_owned()).await?;
         }
-        if is_sqlite || (self.acquired().reserved_since.is_some() && !self.is_abandoned) {
+        if is_sqlite || has_seen_all_errors {
             return self.call(|driver| driver.as_dyn().finish_queued()).await;
         }
         // The SDK does not see the errors of a user's statement or of a cancelled one. So it asks whether the server has

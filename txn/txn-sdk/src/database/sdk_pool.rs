@@ -39,13 +39,13 @@ impl SdkPool {
 
     /// Begins a transaction on a reserved connection.
     pub(crate) async fn begin(&self, purpose: SqlTransactionPurpose) -> Result<SqlTransaction, DatabaseError> {
-        use SqlTransactionPurpose::{Cleanup, Read, Write};
+        use SqlTransactionPurpose::{Cleanup, Write};
         // A binary log of statements rejects writes at the isolation level of a clean-up.
         let logs_statements = self.endpoint.features.get().is_some_and(|features| features.logs_statements);
         let purpose = if purpose == Cleanup && logs_statements { Write } else { purpose };
         let mut tx = self.begin_with(purpose, &[], Vec::new()).await?;
         // MySQL lets an administrator write on a replica. A tombstone there would not wait for the primary's open transaction.
-        if self.engine() == Engine::MySql && purpose != Read {
+        if self.engine() == Engine::MySql && matches!(purpose, Write | Cleanup) {
             require_primary(&mut tx).await?;
         }
         Ok(tx)

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::expiry::{AgeColumn, ExpiringRows, HOUR_MS};
 use crate::clock;
-use crate::database::{DatabaseError, Engine, Query, SdkPool, SqlExecutor, SqlOutput, SqlTransactionPurpose};
+use crate::database::{
+    DatabaseError, Engine, Query, SdkPool, SqlExecutor, SqlOutput, SqlTransactionPurpose, require_primary,
+};
 
 pub(super) const PRIMARY_KEY: &str = "producer_group, topic, order_key";
 /// A creation waits only if another transaction has inserted the same key meanwhile.
@@ -63,6 +65,7 @@ async fn create_missing(pool: &SdkPool, group: &str, keys: &[OrderKey]) -> Resul
     let rows = select(&mut tx, group, keys, "").await?;
     let missing: Vec<_> = keys.iter().filter(|key| !rows.contains_key(key)).cloned().collect();
     if !missing.is_empty() {
+        require_primary(&mut tx).await?;
         upsert(&mut tx, group, &missing).await?;
     }
     Ok(tx.commit().await?)
