@@ -41,7 +41,13 @@ pub struct RowCleaner {
 }
 
 impl RowCleaner {
-    pub(crate) fn new(pool: SdkPool, group: String, tombstones: u32, retention: Duration) -> Self {
+    pub(crate) fn new(
+        pool: SdkPool,
+        group: String,
+        tombstones: u32,
+        retention: Duration,
+        lag: Arc<CleanupLag>,
+    ) -> Self {
         Self {
             pool,
             group,
@@ -50,12 +56,11 @@ impl RowCleaner {
             last_round: None,
             last_full_round: None,
             cleaned: UnixMillis(0),
-            lag: Arc::default(),
+            lag,
         }
     }
 
-    pub(crate) async fn run_until(mut self, shutdown: CancellationToken, lag: Arc<CleanupLag>) {
-        self.lag = lag;
+    pub(crate) async fn run_until(mut self, shutdown: CancellationToken) {
         let rounds = async {
             loop {
                 wait_for_next_round().await;

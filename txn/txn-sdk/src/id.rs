@@ -100,9 +100,12 @@ impl TransactionId {
     /// Returns the time at which the transaction began, by the clock of its process.
     #[must_use]
     pub fn born(&self) -> UnixMillis {
-        let mut bytes = [0; 8];
-        bytes[2..].copy_from_slice(&self.0.as_bytes()[..6]);
-        UnixMillis(i64::from_be_bytes(bytes))
+        Self::time_in(self.as_bytes())
+    }
+
+    /// Reads the six bytes of milliseconds with which a UUID of version 7 begins. It accepts a damaged row's id, too.
+    pub(crate) fn time_in(id: &[u8]) -> UnixMillis {
+        UnixMillis(id.iter().chain(&[0; 6]).take(6).fold(0, |millis, byte| millis << 8 | i64::from(*byte)))
     }
 
     /// Returns the bytes of the UUID, as the marker table stores them.

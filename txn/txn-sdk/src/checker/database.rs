@@ -110,10 +110,8 @@ impl DatabaseTask {
             // This ends the queue, and with it the task that sends late verdicts.
             drop(late_verdicts);
         }));
-        self.supervisor.spawn(
-            "the marker cleanup task",
-            markers.cleaner().run_until(stopped.clone(), group.counters.add_cleaner()),
-        );
+        self.supervisor
+            .spawn("the marker cleanup task", markers.cleaner(group.counters.add_cleaner()).run_until(stopped.clone()));
         let sending = group.clone().send_late_verdicts(markers.database_id(), queue);
         self.tasks.spawn(self.supervisor.supervise("the task for late verdicts", sending));
         responder

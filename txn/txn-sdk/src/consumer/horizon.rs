@@ -3,7 +3,7 @@
 //!
 //! The horizon follows the messages that the group has handled, not the clock. So a group that is behind loses nothing.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use mq_client::{ReceivedMessage, property};
 use mq_protocol::ids::UnixMillis;
@@ -52,10 +52,6 @@ pub(super) async fn require_remembered(
     }
 }
 
-pub(super) async fn stored_retention(pool: &SdkPool, group: GroupId) -> Result<Duration, DatabaseError> {
-    Ok(inbox::select_retention(&mut pool.reader(), group).await?.unwrap_or(DEFAULT_RETENTION))
-}
-
 /// Deletes old inbox rows.
 pub(crate) struct InboxCleaner {
     pub(super) pool: SdkPool,
@@ -99,9 +95,14 @@ impl InboxCleaner {
         let only_group = if let [group] = self.groups[..] { Some(group) } else { None };
         let mut subscriptions = inbox::list_subscriptions(&mut self.pool.reader(), only_group).await?;
         subscriptions.retain(|subscription| self.groups.is_empty() || self.groups.contains(&subscription.group()));
+        let stored = match self.retention {
+            Some(_) => HashMap::new(),
+            None => inbox::select_retentions(&mut self.pool.reader()).await?,
+        };
         let mut due = Vec::new();
         for of_group in Vec::from_iter(subscriptions.chunk_by(|one, other| one.group() == other.group())) {
-            let Some(cutoff) = self.cutoff(of_group, now).await? else { continue };
+            let retention = self.retention.or(stored.get(&of_group[0].group()).copied()).unwrap_or(DEFAULT_RETENTION);
+            let Some(cutoff) = self.cutoff(of_group, retention, now).await? else { continue };
             for subscription in of_group {
                 due.extend(self.raise_horizon(*subscription, cutoff).await?);
             }
@@ -129,11 +130,12 @@ impl InboxCleaner {
     /// Returns the time before which rows are too old: half the retention before the newest row that is itself half the
     /// retention old. For a busy group that is the retention before `now`. It stands still for a group that has stopped, and
     /// for half the retention after its return, in which the group catches up with its slowest queue and its retries.
-    async fn cutoff(&self, of_group: &[SubscriptionId], now: UnixMillis) -> Result<Option<UnixMillis>, DatabaseError> {
-        let retention = match self.retention {
-            Some(retention) => retention,
-            None => stored_retention(&self.pool, of_group[0].group()).await?,
-        };
+    async fn cutoff(
+        &self,
+        of_group: &[SubscriptionId],
+        retention: Duration,
+        now: UnixMillis,
+    ) -> Result<Option<UnixMillis>, DatabaseError> {
         let half = retention.max(MIN_RETENTION) / 2;
         let mut newest = None;
         for subscription in of_group {

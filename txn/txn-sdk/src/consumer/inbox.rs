@@ -7,7 +7,7 @@ use mq_client::{InboxStatus, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 
 use super::{
-    horizon::{DEFAULT_DELETE_DELAY, DEFAULT_RETENTION, InboxCleaner, stored_retention},
+    horizon::{DEFAULT_DELETE_DELAY, DEFAULT_RETENTION, InboxCleaner},
     identity::{DedupeKey, InboxLookupKeys, InboxMatch},
     shard::{InboxShard, ShardRouter},
 };
@@ -219,7 +219,8 @@ impl<D: Database> Inbox<D> {
         self.prepare().await?;
         for pool in self.pools(schema::LOCK_TIMEOUT)? {
             // A usual start writes nothing, so it waits for no lock and no standby.
-            if stored_retention(&pool, GroupId::of(group)).await? != self.retention {
+            let stored = inbox::select_retentions(&mut pool.reader()).await?.remove(&GroupId::of(group));
+            if stored.unwrap_or(DEFAULT_RETENTION) != self.retention {
                 inbox::set_retention(&mut pool.writer(), group, self.retention).await?;
             }
         }

@@ -23,6 +23,7 @@ use crate::database::{
 };
 use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow};
 use crate::id::{DatabaseId, TransactionId};
+use crate::metrics::CleanupLag;
 use crate::schema;
 use crate::tables::{self, marker::MarkerGroupAndTopic};
 use future_dated_ids::FutureDatedIds;
@@ -381,11 +382,11 @@ impl MarkerStore {
     /// Returns the driver's error if the database cannot be reached, or a batch waits longer than
     /// [`MarkerOptions::lock_timeout`] for a lock. Earlier batches stay deleted.
     pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
-        self.cleaner().clean_before(now.minus(self.options.retention), true).await
+        self.cleaner(Arc::default()).clean_before(now.minus(self.options.retention), true).await
     }
 
-    pub(crate) fn cleaner(&self) -> RowCleaner {
-        RowCleaner::new(self.pool.clone(), self.group.clone(), self.options.tombstones, self.options.retention)
+    pub(crate) fn cleaner(&self, lag: Arc<CleanupLag>) -> RowCleaner {
+        RowCleaner::new(self.pool.clone(), self.group.clone(), self.options.tombstones, self.options.retention, lag)
     }
 }
 

@@ -316,7 +316,7 @@ impl<D: Database> TxnProducerBuilder<D> {
 fn spawn_tasks(Shard { shared, checker }: &Shard<MarkerStore>) {
     shared.supervisor.spawn(
         "the marker cleanup task",
-        checker.cleaner().run_until(shared.stopped.clone(), shared.counters.add_cleaner()),
+        checker.cleaner(shared.counters.add_cleaner()).run_until(shared.stopped.clone()),
     );
     let watcher = MarkerWatcher::new(shared.watched.clone(), checker);
     let watching = shared.supervisor.supervise("the marker watcher", watcher.run_until(shared.stopped.clone()));

@@ -47,7 +47,7 @@ pub async fn begin<D: Database>(
 /// Returns the cleaner of these markers, whose rounds the caller runs.
 #[must_use]
 pub fn cleaner(markers: &MarkerStore) -> RowCleaner {
-    markers.cleaner()
+    markers.cleaner(Arc::default())
 }
 
 impl<D: Database> TxnProducer<D> {

@@ -40,12 +40,7 @@ impl AgeColumn {
     /// Returns the millisecond or the hour that a row's value stands for.
     fn read(self, row: &SqlRow) -> Result<Range<UnixMillis>, DatabaseError> {
         let (start, length) = match self {
-            // A UUID of version 7 begins with six bytes of milliseconds.
-            Self::TransactionId => {
-                let mut id = row.bytes(self.name())?;
-                id.resize(6, 0);
-                (id.into_iter().fold(0, |millis, byte| millis << 8 | i64::from(byte)), 1)
-            }
+            Self::TransactionId => (TransactionId::time_in(&row.bytes(self.name())?).0, 1),
             Self::CreatedMillis => (row.number(self.name())?, 1),
             Self::UpdatedHour => (row.number(self.name())? * HOUR_MS, HOUR_MS),
         };

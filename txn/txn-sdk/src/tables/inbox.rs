@@ -1,7 +1,7 @@
 //! `checkback_inbox`, its horizons in `checkback_inbox_horizon`, and its retentions in `checkback_inbox_group`.
 //! `docs/reference/sql-contract.md` defines the values, which the libraries of all languages share.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use mq_protocol::ids::UnixMillis;
 use sha2::{Digest, Sha256};
@@ -14,7 +14,7 @@ const COLUMNS: &str = "subscription_id, created_ms, born_ms, row_key, message_id
 const AGE_INDEX: Option<&str> = Some("checkback_inbox_age");
 
 /// A hash of a consumer group's name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct GroupId(i64);
 
 /// The hashes of a group and a topic. If two names collide, they share their horizon and retention, but no row.
@@ -244,17 +244,15 @@ pub(crate) fn expiring(subscription: SubscriptionId, horizon: UnixMillis) -> Exp
     }
 }
 
-pub(crate) async fn select_retention(
-    tx: &mut dyn SqlExecutor,
-    group: GroupId,
-) -> Result<Option<Duration>, DatabaseError> {
-    let mut longest = None;
+/// If the names of two groups have the same hash, the longer retention counts.
+pub(crate) async fn select_retentions(tx: &mut dyn SqlExecutor) -> Result<HashMap<GroupId, Duration>, DatabaseError> {
+    let mut retentions = HashMap::new();
     for row in Query::new("SELECT consumer_group, retention_ms FROM checkback_inbox_group").run(tx).await?.rows {
-        if GroupId::of(row.bytes("consumer_group")?) == group {
-            longest = longest.max(u64::try_from(row.number("retention_ms")?).ok());
-        }
+        let Ok(millis) = u64::try_from(row.number("retention_ms")?) else { continue };
+        let longest = retentions.entry(GroupId::of(row.bytes("consumer_group")?)).or_default();
+        *longest = Duration::from_millis(millis).max(*longest);
     }
-    Ok(longest.map(Duration::from_millis))
+    Ok(retentions)
 }
 
 pub(crate) async fn set_retention(
