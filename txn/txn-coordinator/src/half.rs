@@ -91,7 +91,6 @@ pub struct HalfTransactionFields {
 /// would know why.
 pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), HalfError> {
     let (mut txn, mut delayed) = (TxnProperties::default(), None);
-    let mut is_forwarded_timer = false;
     let mut text = String::with_capacity(message.properties.len() + message.topic.len() + BROKER_PROPERTIES_BYTES);
     for (name, value) in properties::pairs(&message.properties) {
         match name {
@@ -104,10 +103,7 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
             }
             // The sender has copied this delay from a consumed message, which has waited for it already.
             name::DELAY_FROM_COMMIT_MS if message.property(name::WAITED_MS) == Some(value) => continue,
-            name::WAITED_MS => {
-                is_forwarded_timer = true;
-                continue;
-            }
+            name::WAITED_MS => continue,
             // Only the broker sets these. A client could change its count of checks with them, or refer to another half
             // message.
             name::TRANSACTION_CHECK_TIMES
@@ -139,7 +135,7 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
     if needed > MAX_PROPERTIES_BYTES {
         return Err(HalfError::Properties(needed));
     }
-    let mut new = txn.fields(txn.key(&message, &message.topic).expect("checked above"), &message.topic);
+    let new = txn.fields(txn.key(&message, &text, &message.topic).expect("checked above"), &message.topic);
     let half = Message {
         topic: ByteString::from_static(topic::HALF),
         queue_id: QUEUE,
@@ -148,17 +144,13 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
         properties: text.into(),
         ..message
     };
-    if is_forwarded_timer {
-        // The dropped properties count as content, and a restart computes the key without them.
-        new.transaction = transaction_in(&half).expect("checked above");
-    }
     Ok((half, new))
 }
 
 /// Returns the transaction of a record, which is a half message or a parked copy.
 #[must_use]
 pub(crate) fn transaction_in(message: &Message) -> Option<TransactionKey> {
-    read_properties(message).key(message, message.property(name::REAL_TOPIC)?)
+    read_properties(message).key(message, &message.properties, message.property(name::REAL_TOPIC)?)
 }
 
 /// Why a record in the half topic is not a half message, so that it can never be ended.
@@ -185,7 +177,7 @@ pub(crate) fn read_half(stored: &StoredMessage) -> Result<HalfMetadata, InvalidH
     Ok(HalfMetadata {
         offset: HalfOffset::from(stored.queue_offset),
         log_offset: stored.log_offset,
-        transaction: txn.key(message, topic).expect("its names are there"),
+        transaction: txn.key(message, &message.properties, topic).expect("its names are there"),
         part: txn.part(),
         stored_at: first_stored_at(stored),
         immunity: txn.immunity,

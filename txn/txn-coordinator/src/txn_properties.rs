@@ -58,7 +58,8 @@ impl<'t> TxnProperties<'t> {
     }
 
     /// Returns the key of the transaction of `message`, which is published in `topic`. `None`: it is not in a transaction.
-    pub(crate) fn key(&self, message: &Message, topic: &str) -> Option<TransactionKey> {
+    /// Only the properties that the broker stores count as content, so that a restart computes the same key.
+    pub(crate) fn key(&self, message: &Message, stored_properties: &str, topic: &str) -> Option<TransactionKey> {
         let group = message.properties.slice_ref(self.group?);
         let id = self.id?;
         if self.part().total > 1
@@ -70,7 +71,7 @@ impl<'t> TxnProperties<'t> {
             // Our libraries write a marker for each message, so it identifies the message whatever a retry adds.
             (Some(marker_id), Some(_)) => MessageContentHash::new([("marker", marker_id)], &message.body),
             // Other senders reuse ids. No consumer gets a discarded copy, so it must not differ in any user property.
-            _ => MessageContentHash::new(properties::pairs(&message.properties), &message.body),
+            _ => MessageContentHash::new(properties::pairs(stored_properties), &message.body),
         };
         Some(TransactionKey::new(group, id, topic, content))
     }
