@@ -105,7 +105,13 @@ async fn timer_of_thirty_days_takes_effect_once_beside_short_delays<D: TestDatab
 
 mod on_one_engine {
     crate::databases::column!(mariadb, sqlx::MySqlPool, MariaDb, cleanup_does_not_block_the_inserts_of_another_group);
-    crate::databases::column!(postgres, sqlx::PgPool, Postgres, metric_shows_for_how_long_the_oldest_row_is_due);
+    crate::databases::column!(
+        postgres,
+        sqlx::PgPool,
+        Postgres,
+        metric_shows_for_how_long_the_oldest_row_is_due,
+        no_statement_deletes_more_than_a_thousand_rows
+    );
 }
 
 async fn cleanup_does_not_block_the_inserts_of_another_group<D: TestDatabase>(engine: DatabaseEngine) {
@@ -128,6 +134,25 @@ async fn cleanup_does_not_block_the_inserts_of_another_group<D: TestDatabase>(en
         sea_orm::ConnectionTrait::execute_unprepared(&pause, "DO RELEASE_LOCK(DATABASE())").await.unwrap();
     };
     assert_eq!(tokio::join!(Box::pin(consumer.clean(mq_client::now())), Box::pin(insert)).0.unwrap(), 1);
+}
+
+async fn no_statement_deletes_more_than_a_thousand_rows<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    assert_eq!(consumer.deliver(paid(10)).await, DeliveryResult::Done);
+    age_rows(&file, 10).await;
+    // Half of the rows share one millisecond.
+    file.run(
+        "INSERT INTO checkback_inbox
+        SELECT subscription_id, least(i, 2500), 1, int4send(i), NULL FROM checkback_inbox, generate_series(1, 5000) i;
+        CREATE TABLE steps (size bigint);
+        CREATE FUNCTION count_step() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN INSERT INTO steps SELECT count(*) FROM deleted; RETURN NULL; END';
+        CREATE TRIGGER step AFTER DELETE ON checkback_inbox REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION count_step()",
+    )
+    .await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 5000);
+    assert_eq!(file.count("SELECT max(size) FROM steps").await, 1000);
 }
 
 async fn metric_shows_for_how_long_the_oldest_row_is_due<D: TestDatabase>(engine: DatabaseEngine) {

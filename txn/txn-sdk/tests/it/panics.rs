@@ -4,6 +4,7 @@
 
 use std::fmt::{Debug, Display};
 use std::future::{pending, ready};
+use std::time::Duration;
 
 use anyhow::Result;
 use mq_admin::Admin;
@@ -22,6 +23,9 @@ use txn_sdk::{
 use crate::at_least_once::send;
 use crate::databases::{DatabaseEngine, ScratchDatabase};
 use crate::producer::LONG;
+
+/// After 120 s, the broker would remove a silent client by itself.
+const BEFORE_EXPIRY: Duration = Duration::from_secs(100);
 
 struct PanickingLayer(&'static str);
 
@@ -83,7 +87,8 @@ async fn failed_push_consumer_leaves_its_group_while_its_handle_lives() -> Resul
     let _logger = panic_at("a key is stuck");
     let consumer = stuck_push_consumer(&broker).await.start().await?;
     let admin = Admin::new(ClientOptions::new(broker.name_servers()))?;
-    eventually("no member", async || admin.members("texts").await.is_ok_and(|members| members.is_empty())).await;
+    let left = eventually("no member", async || admin.members("texts").await.is_ok_and(|members| members.is_empty()));
+    timeout(BEFORE_EXPIRY, left).await?;
     assert!(consumer.queues().is_empty());
     Ok(())
 }
@@ -134,7 +139,8 @@ async fn failed_producer_rejects_later_calls() -> Result<()> {
 async fn failed_producer_leaves_its_group_while_its_handle_lives() -> Result<()> {
     let (broker, _database, _txn) = Box::pin(failed_producer()).await?;
     let admin = Admin::new(ClientOptions::new(broker.name_servers()))?;
-    eventually("no producer", async || admin.producers("orders").await.is_ok_and(|found| found.is_empty())).await;
+    let left = eventually("no producer", async || admin.producers("orders").await.is_ok_and(|found| found.is_empty()));
+    timeout(BEFORE_EXPIRY, left).await?;
     Ok(())
 }
 

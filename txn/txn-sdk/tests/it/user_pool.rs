@@ -119,7 +119,8 @@ mod mariadb {
         let before = shop.count(SESSIONS).await;
         let pool = user.open_as::<MySqlPool>(TestPoolOptions { connections: 5, on_connect: None }).await;
         let broker = FakeBroker::start().await;
-        let _service = run_load(&broker, pool).await;
+        let _service = run_load(&broker, pool.clone()).await;
+        let _other_producers = join_all((0..4).map(|_| producer(&broker, pool.clone(), LONG))).await;
         let sessions = shop.count(SESSIONS).await - before;
         assert!((5..=5 + 4).contains(&sessions), "{sessions}");
     }
