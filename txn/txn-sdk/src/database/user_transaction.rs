@@ -10,7 +10,7 @@ use super::{
     replication::{ReplicationBarrier, ServerSample, select_primary},
 };
 use crate::clock::timeout;
-use crate::failpoints::{is_armed, reach};
+use crate::failpoints::{during, is_armed, reach};
 
 /// After this time in the queue of SQLite's writers, a transaction goes to the database anyway. So one that is begun inside
 /// another one gets the database's error, and does not hang.
@@ -50,8 +50,9 @@ impl UserTransaction {
         Ok(Self { tx, pool: pool.clone(), expected_server })
     }
 
-    /// Runs the statements `last` and commits, if the transaction is still the one that was begun.
-    pub(crate) async fn commit(mut self, last: &[String]) -> Result<(), SqlCommitError> {
+    /// Runs the statements `last` and commits, if the transaction is still the one that was begun. It reaches
+    /// `crash_point` while COMMIT is on its way.
+    pub(crate) async fn commit(mut self, last: &[String], crash_point: &'static str) -> Result<(), SqlCommitError> {
         let barrier = match Box::pin(self.prepare_commit(last)).await {
             Ok(barrier) => barrier,
             Err(error) => {
@@ -59,7 +60,7 @@ impl UserTransaction {
                 return Err(error);
             }
         };
-        barrier.confirm_commit(self.tx.commit().await).await
+        barrier.confirm_commit(during(crash_point, self.tx.commit()).await).await
     }
 
     async fn prepare_commit(&mut self, last: &[String]) -> Result<ReplicationBarrier, SqlCommitError> {

@@ -195,7 +195,7 @@ impl<D: Database> Transaction<D> {
             return Err(CommitError::RolledBack(TxnError::PublishFailed(error)));
         }
         let Some(shared) = shared.filter(|_| !publications.is_empty()) else {
-            let outcome = marker::commit_outcome(during(crash_points.commit_sent, Box::pin(work.commit(&[]))).await);
+            let outcome = marker::commit_outcome(Box::pin(work.commit(&[], crash_points.commit_sent)).await);
             return to_result(outcome, Vec::new());
         };
         let transaction_ids = publications.iter().map(Publication::id).collect();
@@ -274,7 +274,7 @@ impl PendingCommit {
         let statements = writes::statements(work.pool.engine(), &writes);
         drop(writes);
         let mut guards: Vec<_> = publications.iter_mut().filter_map(Publication::take_guard).collect();
-        let outcome = marker::commit_outcome(during(crash_points.commit_sent, work.commit(&statements)).await);
+        let outcome = marker::commit_outcome(work.commit(&statements, crash_points.commit_sent).await);
         guards.iter().for_each(|guard| guard.count(&outcome));
         let verdict = outcome.verdict();
         let result = to_result(outcome, guards.iter().map(UncommittedMessageGuard::receipt).collect());

@@ -63,8 +63,7 @@ const USER_TRANSACTION: &str = "txn/txn-sdk/src/database/user_transaction.rs";
 const WATCHER: &str = "txn/txn-sdk/src/producer/watcher.rs";
 
 /// The commit of every transaction with messages.
-const COMMIT: &str =
-    "let outcome = marker::commit_outcome(during(crash_points.commit_sent, work.commit(&statements)).await);";
+const COMMIT: &str = "let outcome = marker::commit_outcome(work.commit(&statements, crash_points.commit_sent).await);";
 
 #[rustfmt::skip]
 pub(super) const MUTANTS: &[Mutant] = &[
