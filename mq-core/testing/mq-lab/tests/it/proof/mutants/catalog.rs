@@ -263,7 +263,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reach(\"inbox-after-row\");",
         "let mut work = work;
         if MUTANT {
-            let _ = work.commit(&[]).await;
+            let _ = work.commit(&[], \"inbox-commit-sent\").await;
             work = self.begin().await.map_err(InboxError::Database)?;
         }
         CODE",
