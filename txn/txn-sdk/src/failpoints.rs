@@ -75,18 +75,21 @@ pub(crate) const fn is_armed(_point: &str) -> bool {
 #[cfg(feature = "failpoints")]
 const ABORT_DELAY: std::time::Duration = std::time::Duration::from_millis(30);
 
-/// Aborts the process if this point is armed, after `work` has sent its request and before it has a response.
+/// Aborts the process if this point is armed, after `work` has sent its request and before the caller sees a response.
 #[cfg(feature = "failpoints")]
 pub(crate) async fn during<T>(point: &'static str, work: impl Future<Output = T>) -> T {
-    let mut work = std::pin::pin!(work);
-    std::future::poll_fn(|context| {
-        let polled = work.as_mut().poll(context);
-        if polled.is_pending() {
-            reach_soon(point);
+    let mut work = Box::pin(work);
+    if is_armed(point) {
+        // This poll sends the request. A fast server may respond before it returns, which must not skip the point.
+        let first_poll = futures_util::poll!(&mut work);
+        if reach_soon(point) {
+            return std::future::pending().await;
         }
-        polled
-    })
-    .await
+        if let std::task::Poll::Ready(output) = first_poll {
+            return output;
+        }
+    }
+    work.await
 }
 
 #[cfg(not(feature = "failpoints"))]
@@ -94,26 +97,53 @@ pub(crate) fn during<F: Future>(_point: &'static str, work: F) -> F {
     work
 }
 
-/// Aborts the process a moment later if this point is armed.
+/// Aborts the process a moment later if this point is armed. Returns whether it will.
 #[cfg(feature = "failpoints")]
-pub(crate) fn reach_soon(point: &'static str) {
+pub(crate) fn reach_soon(point: &'static str) -> bool {
     let visit = || {
-        fail::fail_point!(point, |_| drop(std::thread::spawn(move || {
+        fail::fail_point!(point, |_| true);
+        false
+    };
+    let will_abort = mq_process::catch(visit).unwrap_or_else(|_| abort(point));
+    if will_abort {
+        std::thread::spawn(move || {
             std::thread::sleep(ABORT_DELAY);
             abort(point)
-        })))
-    };
-    if mq_process::catch(visit).is_err() {
-        abort(point);
+        });
     }
+    will_abort
 }
 
 #[cfg(not(feature = "failpoints"))]
 #[inline]
-pub(crate) fn reach_soon(_point: &'static str) {}
+pub(crate) fn reach_soon(_point: &'static str) -> bool {
+    false
+}
 
 #[cfg(feature = "failpoints")]
 fn abort(point: &str) -> ! {
     eprintln!("crash point {point}: aborting");
     std::process::abort();
+}
+
+#[cfg(all(test, feature = "failpoints"))]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::during;
+
+    #[tokio::test]
+    async fn request_visits_its_point_once_however_soon_it_has_a_response() {
+        static VISITS: AtomicUsize = AtomicUsize::new(0);
+        fail::cfg_callback("request-sent", || _ = VISITS.fetch_add(1, Ordering::Relaxed)).unwrap();
+        for pending_polls in [0, 1, 3] {
+            let request = async {
+                for _ in 0..pending_polls {
+                    tokio::task::yield_now().await;
+                }
+            };
+            during("request-sent", request).await;
+            assert_eq!(VISITS.swap(0, Ordering::Relaxed), 1, "{pending_polls} pending polls");
+        }
+    }
 }
