@@ -75,21 +75,29 @@ pub(crate) const fn is_armed(_point: &str) -> bool {
 #[cfg(feature = "failpoints")]
 const ABORT_DELAY: std::time::Duration = std::time::Duration::from_millis(30);
 
-/// Aborts the process if this point is armed, after `work` has sent its request and before the caller sees a response.
+/// Aborts the process if this point is armed, [`ABORT_DELAY`] after `work` has begun its request. The caller sees no response.
 #[cfg(feature = "failpoints")]
 pub(crate) async fn during<T>(point: &'static str, work: impl Future<Output = T>) -> T {
-    let mut work = Box::pin(work);
-    if is_armed(point) {
-        // This poll sends the request. A fast server may respond before it returns, which must not skip the point.
-        let first_poll = futures_util::poll!(&mut work);
-        if reach_soon(point) {
-            return std::future::pending().await;
+    // Pinned on the stack, `work` would be in this future twice, and in that of each caller.
+    let work = Box::pin(work);
+    if is_armed(point) { withhold_response_if(|| reach_soon(point), work).await } else { work.await }
+}
+
+/// Runs `work` to its end. Never returns if `will_abort` says so, which is asked after the first poll.
+#[cfg(feature = "failpoints")]
+async fn withhold_response_if<T>(will_abort: impl FnOnce() -> bool, mut work: impl Future<Output = T> + Unpin) -> T {
+    // This poll usually sends the request. A client without a connection needs more, and a fast server responds within it.
+    let first_poll = futures_util::poll!(&mut work);
+    if will_abort() {
+        if first_poll.is_pending() {
+            work.await;
         }
-        if let std::task::Poll::Ready(output) = first_poll {
-            return output;
-        }
+        return std::future::pending().await;
     }
-    work.await
+    match first_poll {
+        std::task::Poll::Ready(response) => response,
+        std::task::Poll::Pending => work.await,
+    }
 }
 
 #[cfg(not(feature = "failpoints"))]
@@ -128,22 +136,41 @@ fn abort(point: &str) -> ! {
 
 #[cfg(all(test, feature = "failpoints"))]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::pin::pin;
+    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-    use super::during;
+    use futures_util::poll;
+
+    use super::{during, withhold_response_if};
+
+    const PENDING_POLLS: [usize; 3] = [0, 1, 3];
+
+    async fn request(pending_polls: usize, is_sent: &AtomicBool) {
+        for _ in 0..pending_polls {
+            tokio::task::yield_now().await;
+        }
+        is_sent.store(true, Ordering::Relaxed);
+    }
 
     #[tokio::test]
     async fn request_visits_its_point_once_however_soon_it_has_a_response() {
         static VISITS: AtomicUsize = AtomicUsize::new(0);
         fail::cfg_callback("request-sent", || _ = VISITS.fetch_add(1, Ordering::Relaxed)).unwrap();
-        for pending_polls in [0, 1, 3] {
-            let request = async {
-                for _ in 0..pending_polls {
-                    tokio::task::yield_now().await;
-                }
-            };
-            during("request-sent", request).await;
+        for pending_polls in PENDING_POLLS {
+            during("request-sent", request(pending_polls, &AtomicBool::new(false))).await;
             assert_eq!(VISITS.swap(0, Ordering::Relaxed), 1, "{pending_polls} pending polls");
+        }
+    }
+
+    #[tokio::test]
+    async fn request_before_an_abort_is_sent_and_its_caller_sees_no_response() {
+        for pending_polls in PENDING_POLLS {
+            let is_sent = AtomicBool::new(false);
+            let mut call = pin!(withhold_response_if(|| true, Box::pin(request(pending_polls, &is_sent))));
+            for _ in 0..=pending_polls {
+                assert!(poll!(&mut call).is_pending(), "{pending_polls} pending polls");
+            }
+            assert!(is_sent.load(Ordering::Relaxed), "{pending_polls} pending polls");
         }
     }
 }

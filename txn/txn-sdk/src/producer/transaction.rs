@@ -285,7 +285,13 @@ impl PendingCommit {
         reach(crash_points.before_verdict);
         let background_permit = shared.pending_verdicts.try_acquire().ok();
         let mut verdicts = pin!(async {
-            during("txn-end-sent", join_all(guards.iter_mut().map(|guard| guard.end(verdict)))).await;
+            let has_half_message = guards.iter().any(UncommittedMessageGuard::is_half);
+            let ends = join_all(guards.iter_mut().map(|guard| guard.end(verdict)));
+            if has_half_message {
+                during("txn-end-sent", ends).await;
+            } else {
+                ends.await;
+            }
             reach("txn-after-end");
         });
         if background_permit.is_none() {
