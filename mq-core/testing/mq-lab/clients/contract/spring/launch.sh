@@ -8,7 +8,8 @@ decode() { printf '%b' "${1//%/\\x}"; }
 export CHECKBACK_ACCESSKEY=${MQ_ACCESS_KEY:-} CHECKBACK_SECRETKEY=${MQ_SECRET_KEY:-} CHECKBACK_TLSCAFILE=${MQ_CA_FILE:-}
 
 build=$0-build
-properties=()
+# The first request also loads classes, and tests share the machine.
+properties=(--checkback.send-timeout=10s)
 while (($#)); do
     value=${2:?$1 needs a value}
     case $1 in

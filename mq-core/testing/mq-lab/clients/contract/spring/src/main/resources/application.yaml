@@ -6,8 +6,6 @@ spring:
   aop.auto: false
   flyway.enabled: false
   autoconfigure.exclude: ${frameworks.mybatis},${frameworks.jooq}
-# The first send also loads classes, and tests share the machine.
-checkback.send-timeout: 10s
 # A variant starts only its own framework. Boot 4 and 3.5 have different names for the auto-configurations.
 frameworks:
   jpa: >-

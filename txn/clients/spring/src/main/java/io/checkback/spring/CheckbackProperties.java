@@ -13,6 +13,7 @@ import org.springframework.boot.context.properties.bind.DefaultValue;
  * @param secretKey Password of the broker's user.
  * @param tlsCaFile PEM file of the CA that signed the servers' certificates. Setting it turns TLS on.
  * @param sendTimeout How long a publish waits for the broker, retries included. With an order key it limits each attempt.
+ *     Consumers wait as long for a name server, and at least 3 s.
  */
 @ConfigurationProperties("checkback")
 public record CheckbackProperties(

@@ -83,6 +83,9 @@ public class RocketMqClients {
                 super.shutdown();
             }
         };
+        // A short timeout for publishing must not fail the consumer's start or its heartbeats.
+        int sendTimeoutMs = Math.toIntExact(properties.sendTimeout().toMillis());
+        consumer.setMqClientApiTimeout(Math.max(consumer.getMqClientApiTimeout(), sendTimeoutMs));
         consumer.setNamesrvAddr(properties.nameServer());
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setAwaitTerminationMillisWhenShutdown(SHUTDOWN_TIMEOUT_MS);
