@@ -10,7 +10,8 @@ use txn_sdk::{CheckedDatabaseOptions, Consumer, DedupeKey, DeliveryResult, Inbox
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
-    producer::{INSERT_ORDER, sample},
+    fake_broker::FakeBroker,
+    producer::{INSERT_ORDER, LONG, message, pay, producer, sample},
 };
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -110,6 +111,7 @@ mod on_one_engine {
         sqlx::PgPool,
         Postgres,
         metric_shows_for_how_long_the_oldest_row_is_due,
+        producer_and_checker_show_for_how_long_the_oldest_row_is_due,
         no_statement_deletes_more_than_a_thousand_rows
     );
 }
@@ -172,6 +174,31 @@ async fn metric_shows_for_how_long_the_oldest_row_is_due<D: TestDatabase>(engine
     let cleanup = eventually("the clean-up", async || consumer.clean(mq_client::now()).await);
     assert_eq!(tokio::join!(Box::pin(cleanup), observation).0, 1);
     assert_eq!(due_hours(), 0);
+}
+
+/// It takes up to two minutes, because their first deletions wait for that long.
+async fn producer_and_checker_show_for_how_long_the_oldest_row_is_due<D: TestDatabase>(engine: DatabaseEngine) {
+    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    for days_ago in [20, 10] {
+        assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done);
+        age_rows(&file, 10).await;
+    }
+    let txn = producer(&broker, file.open::<D>().await, LONG).await;
+    pay(&txn, message()).await.unwrap();
+    file.run(
+        "INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour)
+        VALUES ('order-service', 't', 'key', floor(extract(epoch FROM now()) / 3600) - 10 * 24)",
+    )
+    .await;
+    let _lock = file.lock("LOCK TABLE checkback_inbox, checkback_order IN SHARE MODE").await;
+    let checker =
+        Box::pin(TxnChecker::start("", file.open::<D>().await, CheckedDatabaseOptions::default())).await.unwrap();
+
+    let order_key_hours = || sample(&txn.counters(), "txn_oldest_due_row_seconds", None) / 3600;
+    eventually("the order key is due for 3 days", async || (71..=72).contains(&order_key_hours())).await;
+    let inbox_hours = || checker.databases()[0].oldest_due_row_seconds / 3600;
+    eventually("the inbox row is due for 6.5 days", async || (155..=156).contains(&inbox_hours())).await;
 }
 
 async fn group_that_is_a_month_behind_loses_nothing<D: TestDatabase>(engine: DatabaseEngine) {

@@ -43,6 +43,10 @@ on_all_databases!(
 );
 on_database_servers!(cleanup_does_not_wait_for_an_open_transaction);
 
+mod on_one_engine {
+    crate::databases::column!(postgres, sqlx::PgPool, Postgres, no_statement_deletes_more_than_a_thousand_rows);
+}
+
 fn now() -> UnixMillis {
     UnixMillis(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64)
 }
@@ -279,6 +283,28 @@ async fn order_keys_of_one_hour_are_deleted_in_several_steps<D: TestDatabase>(en
     }
     assert_eq!(markers.clean(now()).await.unwrap(), 5000);
     assert_eq!(file.count("SELECT count(*) FROM checkback_order WHERE updated_hour < 3").await, 2500);
+}
+
+async fn no_statement_deletes_more_than_a_thousand_rows<D: TestDatabase>(engine: DatabaseEngine) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let options = MarkerOptions { tombstones: 0, ..options() };
+    let markers = MarkerStore::open(file.open::<D>().await, OWNER.group, options).await.unwrap();
+    // 2,500 markers and 2,500 tombstones share one millisecond, and 2,500 order keys one hour. The newest tombstone stays.
+    file.run(
+        "INSERT INTO checkback_marker
+        SELECT decode(lpad(to_hex(i), 32, '0'), 'hex'), 'order-service', 't', 1 + i % 2, 0, 0, '' FROM generate_series(1, 5000) i;
+        INSERT INTO checkback_marker VALUES (decode(rpad('000000000001', 32, '0'), 'hex'), 'order-service', 't', 2, 0, 1, '');
+        INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour)
+        SELECT 'order-service', 't', i::text::bytea, 1 FROM generate_series(1, 2500) i;
+        CREATE TABLE steps (size bigint);
+        CREATE FUNCTION count_step() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN INSERT INTO steps SELECT count(*) FROM deleted; RETURN NULL; END';
+        CREATE TRIGGER step AFTER DELETE ON checkback_marker REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION count_step();
+        CREATE TRIGGER step AFTER DELETE ON checkback_order REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION count_step()",
+    )
+    .await;
+    assert_eq!(markers.clean(now()).await.unwrap(), 7500);
+    assert_eq!(file.count("SELECT max(size) FROM steps").await, 1000);
 }
 
 /// Two groups share a database and keep their rows for different times.

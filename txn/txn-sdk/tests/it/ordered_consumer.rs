@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow};
 use mq_admin::{Admin, GroupConsumers, InboxRepeatOutcome};
 use mq_client::{
     ClientOptions, ConsumeAction, ConsumeFrom, Filter, Producer, PushConsumer, QueueOffset, ReceivedMessage, property,
@@ -76,7 +76,9 @@ impl Bank {
 async fn book(tx: &mut Transaction<SqlitePool>, change: Msg<i64>) -> Result<()> {
     sqlx::query("INSERT INTO ledger VALUES (?)").bind(change.body).execute(&mut **tx).await?;
     let balance: i64 = sqlx::query_scalar("SELECT sum(amount) FROM ledger").fetch_one(&mut **tx).await?;
-    ensure!(balance >= 0 || change.message.repeats, "the account would be overdrawn");
+    if balance < 0 && !change.message.repeats {
+        return Err(anyhow!("the account would be overdrawn").context("cannot book the change"));
+    }
     Ok(())
 }
 
@@ -128,7 +130,7 @@ async fn operators_see_a_stuck_key_until_it_succeeds() -> Result<()> {
     let (client, master) = admin.members("ledger").await?.pop_first().expect("a member");
     let stuck = admin.running_info(&master, "ledger", &client).await?.stuck_keys.remove(0);
     assert_eq!((&*stuck.key, &*stuck.queue.topic, stuck.offset), ("a", "BALANCE_CHANGED", QueueOffset(1)));
-    assert_eq!(stuck.error, "the handler failed: the account would be overdrawn");
+    assert_eq!(stuck.error, "the handler failed: cannot book the change: the account would be overdrawn");
 
     bank.send_to_one_queue(&[("b", 100)]).await?;
     eventually("no stuck key", async || sample(&counters.samples(), "consumer_stuck_keys", None) == 0).await;

@@ -259,6 +259,32 @@ async fn rows_of_a_server_that_restarts_read_only_prove_nothing() {
     assert_eq!(observed, []);
 }
 
+/// `read_only` does not stop a privileged user's writes, so only the server's role stops this relay.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relay_publishes_no_row_of_a_read_only_server() {
+    const CONNECTIONS: &str = "SELECT CAST(variable_value AS SIGNED) FROM information_schema.global_status
+        WHERE variable_name = 'CONNECTIONS'";
+    let (broker, server) = (FakeBroker::start().await, DatabaseServer::start(DatabaseKind::MariaDb, &[]).unwrap());
+    let shop = ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(None)).await;
+    let txn = TxnProducer::builder(broker.address()).group(OWNER.group).topics([OWNER.topic]).send_timeout(LONG);
+    let txn = txn.database(shop.open::<MySqlPool>().await).outbox(OutboxOptions::default()).build().await.unwrap();
+    broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
+    txn.begin_with(message()).await.unwrap().commit().await.unwrap();
+
+    shop.run("SET GLOBAL read_only = ON").await;
+    let connections = shop.count(CONNECTIONS).await;
+    broker.on_send(SendBehavior::Store);
+    // Each attempt replaces its connection, because a new one may lead to the primary.
+    eventually("the relay has tried", async || {
+        shop.count(CONNECTIONS).await >= connections + 3 || !broker.published().is_empty()
+    })
+    .await;
+    assert_eq!((shop.count("SELECT count(*) FROM checkback_outbox").await, broker.published().len()), (1, 0));
+
+    shop.run("SET GLOBAL read_only = OFF").await;
+    eventually("the message is published", async || broker.published().len() == 1).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watcher_does_not_publish_a_commit_that_only_a_demoted_primary_has() {
     let (broker, pair) = (FakeBroker::start().await, PostgresPrimaryAndStandby::start().await);
