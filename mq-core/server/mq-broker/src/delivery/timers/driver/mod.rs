@@ -211,16 +211,19 @@ impl TimerDriver {
                 *self.timers.progress.lock() = self.progress;
                 return Ok(Some(self.clock.now().plus(CLOCK_POLL_INTERVAL)));
             }
+            let linking_began = self.now();
             let blocked = self.link_arrivals()?;
             self.evict_unreachable()?;
-            if self.rolled_until != rolled_until {
+            let now = self.now();
+            let (next, precision_ms, has_slot_ended) = {
+                let index = self.timers.index.lock();
+                let has_slot_ended = index.slot_of(now) > index.slot_of(linking_began);
+                (index.next_slot(self.progress.read_time), index.precision_ms(), has_slot_ended)
+            };
+            // A recall may have arrived after the last link and before the end of its slot.
+            if has_slot_ended || self.rolled_until != rolled_until {
                 continue;
             }
-            let (next, precision_ms) = {
-                let index = self.timers.index.lock();
-                (index.next_slot(self.progress.read_time), index.precision_ms())
-            };
-            let now = self.now();
             // A slot that was begun before the clock was set back must not block new messages.
             let finishes = |slot| blocked && self.progress.fired > 0 && slot == self.progress.read_time;
             match next.map(|slot| (slot, UnixMillis(slot.0 + precision_ms))) {

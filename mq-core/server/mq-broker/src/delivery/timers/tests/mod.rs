@@ -5,6 +5,7 @@ mod failover;
 mod faults;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
@@ -77,13 +78,17 @@ impl TimerFixture {
     }
 
     fn recall(&self, text: &str, slot: UnixMillis) -> Result<(), FixtureError> {
+        self.put(self.recall_message(text, slot))
+    }
+
+    fn recall_message(&self, text: &str, slot: UnixMillis) -> Message {
         let handle = RecallHandle {
             topic: "T".into(),
             broker_name: "b".into(),
             deliver_ms: slot.0 + 1,
             unique_key: text.into(),
         };
-        self.put(message::recall(&handle, None, slot, plain(""), &self.timers.window))
+        message::recall(&handle, None, slot, plain(""), &self.timers.window)
     }
 
     /// Stores a message. It is acknowledged once this returns.
@@ -214,6 +219,52 @@ fn recall_discards_only_its_own_message() {
         }
         assert_eq!(fixture.bodies(), ["a", "c"], "rolls: {rolls}");
         assert!(fixture.driver.timers.metrics().timing_count.is_empty());
+    }
+}
+
+/// Stands for a driver that is paused before one of its reads of the clock. Meanwhile `recall` is stored, and a minute passes.
+struct PausingClock {
+    clock: Arc<ManualClock>,
+    store: Store,
+    recall: Message,
+    reads: AtomicUsize,
+    paused_read: usize,
+}
+
+impl Clock for PausingClock {
+    fn now(&self) -> UnixMillis {
+        if self.reads.fetch_add(1, Ordering::Relaxed) == self.paused_read {
+            self.store.append(&[[self.recall.clone()]]).unwrap();
+            self.store.flush().unwrap();
+            self.clock.advance(Duration::from_secs(60));
+        }
+        self.clock.now()
+    }
+
+    fn uptime(&self) -> Duration {
+        self.clock.uptime()
+    }
+}
+
+#[test]
+fn recall_applies_wherever_the_driver_pauses_until_the_message_is_due() {
+    for paused_read in 0.. {
+        let (backend, clock, config) = memory();
+        let mut fixture = TimerFixture::open(backend, &clock, config.path()).unwrap();
+        fixture.send("recalled", 5).unwrap();
+        fixture.send("kept", 5).unwrap();
+        fixture.turn().unwrap();
+        let recall = fixture.recall_message("recalled", START.plus(Duration::from_secs(5)));
+        let store = fixture.store.clone();
+        let pausing = Arc::new(PausingClock { clock, store, recall, reads: AtomicUsize::new(0), paused_read });
+        fixture.driver.clock = pausing.clone();
+        fixture.turn().unwrap();
+        if pausing.reads.load(Ordering::Relaxed) <= paused_read {
+            assert!(paused_read > 0, "the driver reads its clock");
+            return;
+        }
+        fixture.turn().unwrap();
+        assert_eq!(fixture.bodies(), ["kept"], "a pause before read {paused_read}");
     }
 }
 
