@@ -1,5 +1,5 @@
-//! `POST /orders/{id}/pay` also while no broker is there: the message waits in the database and is out soon after the
-//! broker is back.
+//! `POST /orders/{id}/pay` succeeds also while no broker runs. Each message becomes a row of the outbox, and a relay in this
+//! process publishes it.
 //!
 //! ```text
 //! cargo run -p txn-sdk --example outbox
@@ -21,7 +21,7 @@ use prometheus::{Registry, TextEncoder};
 use serde::Serialize;
 use sqlx::SqlitePool;
 use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
-use txn_sdk::{CommitError, Message, OutboxOptions, TxnProducer};
+use txn_sdk::{CommitError, Message, TxnProducer};
 
 #[derive(Serialize)]
 struct OrderPaid {
@@ -38,19 +38,14 @@ async fn main() -> anyhow::Result<()> {
     let database = SqlitePool::connect(&url).await?;
     sqlx::raw_sql("CREATE TABLE IF NOT EXISTS payments (order_id INTEGER PRIMARY KEY)").execute(&database).await?;
 
-    let txn = TxnProducer::builder(&name_servers)
-        .group("orders")
-        .database(database)
-        .topics(["ORDER_PAID"])
-        .outbox(OutboxOptions { limit: 10_000, ..OutboxOptions::default() })
-        .build()
-        .await?;
+    let txn = TxnProducer::builder(&name_servers).group("orders").database(database).topics(["ORDER_PAID"]);
+    let txn = txn.outbox().build().await?;
     let registry = Registry::new();
     txn.register_metrics(&registry)?;
     let routes = Router::new()
         .route("/orders/{id}/pay", post(post_payment))
         .route("/metrics", get(metrics).with_state(registry))
-        // Ready without a broker: that is what the outbox is for.
+        // The outbox needs no broker, so readiness does not depend on one.
         .route("/readyz", get(|| async { StatusCode::OK }))
         .with_state(txn.clone());
     let address = env::var("LISTEN").unwrap_or_else(|_| "127.0.0.1:8080".into());
@@ -60,19 +55,17 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the id of the message, unless the message waits in the outbox.
-async fn pay(txn: &SqliteTxnProducer, order: i64) -> anyhow::Result<Option<String>> {
+/// Returns the id of the message.
+async fn pay(txn: &SqliteTxnProducer, order: i64) -> anyhow::Result<String> {
     let paid = Message::json("ORDER_PAID", &OrderPaid { order }).key(format!("order-{order}"));
     let mut tx = txn.begin_with(paid).await?;
     sqlx::query("INSERT INTO payments VALUES (?)").bind(order).execute(&mut *tx).await?;
-    let receipts = tx.commit().await?;
-    Ok(receipts.into_iter().find_map(|receipt| receipt.message_id))
+    Ok(tx.commit().await?.remove(0).message_id)
 }
 
 async fn post_payment(State(txn): State<SqliteTxnProducer>, Path(order): Path<i64>) -> (StatusCode, String) {
     let error = match pay(&txn, order).await {
-        Ok(Some(id)) => return (StatusCode::OK, format!("paid, message {id}\n")),
-        Ok(None) => return (StatusCode::OK, "paid, the message waits for a broker\n".into()),
+        Ok(id) => return (StatusCode::OK, format!("paid, message {id}\n")),
         Err(error) => error,
     };
     match error.downcast_ref::<CommitError>() {

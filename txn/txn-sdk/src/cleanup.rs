@@ -10,12 +10,12 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::database::{DatabaseError, SdkPool, SqlTransactionPurpose};
-use crate::decision::{self, MarkerRow};
+use crate::database::{DatabaseError, Engine, SdkPool, SqlTransactionPurpose};
+use crate::decision::{self, MarkerState};
 use crate::id::TransactionId;
 use crate::metrics::CleanupLag;
 use crate::tables::expiry::{ExpiringRows, STEP_ROWS};
-use crate::tables::{marker, order};
+use crate::tables::{marker, order, outbox};
 
 /// The pause between two clean-ups. Jitter adds up to the same again, and spreads the instances that share a database.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
@@ -96,15 +96,18 @@ impl RowCleaner {
         let start = if is_full { UnixMillis(0) } else { self.cleaned };
         // Raise the horizon before the first row is deleted, because checkbacks must know that a missing row proves nothing.
         marker::raise_horizon(&mut pool.writer(), group, horizon).await?;
-        let due = vec![
-            DueRows { rows: marker::expiring(pool.engine(), group, MarkerRow::COMMITTED), span: start..horizon },
-            DueRows { rows: order::expiring(pool.engine(), group), span: start..horizon },
+        let mut due = vec![
+            DueRows { rows: marker::expiring(group, MarkerState::COMMITTED), span: start..horizon },
+            DueRows { rows: order::expiring(group), span: start..horizon },
         ];
+        if pool.engine() == Engine::MySql {
+            due.push(DueRows { rows: outbox::expiring_keys(group), span: start..horizon });
+        }
         let mut deleted = delete_in_steps(pool, due, &self.lag).await?;
         if is_full
             && let Some(end) = marker::find_tombstone(&mut pool.reader(), group, horizon, self.tombstones).await?
         {
-            let rows = marker::expiring(pool.engine(), group, MarkerRow::TOMBSTONE);
+            let rows = marker::expiring(group, MarkerState::TOMBSTONE);
             deleted += delete_in_steps(pool, vec![DueRows { rows, span: start..end }], &self.lag).await?;
         }
         Ok(deleted)

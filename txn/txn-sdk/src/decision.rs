@@ -1,10 +1,9 @@
-//! What the SDK decides, as pure functions: the response to a checkback, the verdict for the broker when a transaction
-//! has ended, and what goes to the outbox. Reads no clock and no database.
+//! What the SDK decides, as pure functions: the response to a checkback, and the verdict for the broker when a
+//! transaction has ended. Reads no clock and no database.
 //!
 //! ```text
 //! row                          age                        response
 //! committed                    any                        COMMIT
-//! committed, mode outbox       any                        ROLLBACK   the relay delivers its own copy
 //! tombstone                    any                        ROLLBACK
 //! written by a newer version   any                        UNKNOWN
 //! none                         born before the horizon    UNKNOWN    the row may have been cleaned
@@ -12,7 +11,6 @@
 //! none                         older                      insert the tombstone: inserted => ROLLBACK, else look again
 //! none, on the second look     any                        UNKNOWN
 //! (a transaction of another database: only a committed row says something here; else UNKNOWN)
-//! (a transaction of the SQL contract has no deadline, because its marker is written before its half message)
 //! (its age: how long ago it was born by the clocks, or how long it is known here, whichever is longer)
 //!
 //! the transaction              verdict sent
@@ -21,13 +19,6 @@
 //! commit unknown               nothing       the checkback reads what happened
 //! fenced                       nothing       the checkback that fenced it has sent one
 //! ended by somebody else       nothing       as unknown
-//!
-//! the half message             with an outbox             without
-//! stored safely                half                       half
-//! the message is at fault      rejected                   rejected
-//! the broker is at fault       outbox, under the same id  rejected
-//! not tried: broker was down   outbox                     (always tried)
-//! not tried: all use outbox    outbox, without a marker
 //! ```
 
 use std::time::Duration;
@@ -35,30 +26,21 @@ use std::time::Duration;
 use mq_client::Verdict;
 use mq_protocol::ids::UnixMillis;
 
-/// A row of the marker table, as its numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MarkerRow {
-    pub(crate) state: i64,
-    pub(crate) mode: i64,
-}
+/// The column `state` of a row in the marker table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MarkerState(pub(crate) i64);
 
-impl MarkerRow {
+impl MarkerState {
     /// The transaction's own row: it exists if and only if the transaction committed.
-    pub(crate) const COMMITTED: Self = Self { state: 1, mode: MODE_HALF };
-    /// The row of a committed transaction whose message is in the outbox. If a half message did reach the broker, it must
-    /// not be published, because the relay publishes a copy.
-    pub(crate) const OUTBOXED: Self = Self { state: 1, mode: MODE_OUTBOX };
+    pub(crate) const COMMITTED: Self = Self(1);
     /// Written by a checkback: the transaction can no longer commit.
-    pub(crate) const TOMBSTONE: Self = Self { state: 2, mode: MODE_HALF };
+    pub(crate) const TOMBSTONE: Self = Self(2);
 }
-
-const MODE_HALF: i64 = 0;
-const MODE_OUTBOX: i64 = 1;
 
 /// What a checkback needs to decide: the transaction, what the database showed, and the time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CheckDecisionInput {
-    pub(crate) row: Option<MarkerRow>,
+    pub(crate) row: Option<MarkerState>,
     /// The markers of transactions that began before this time may have been deleted.
     pub(crate) horizon: UnixMillis,
     pub(crate) born: UnixMillis,
@@ -82,9 +64,7 @@ pub(crate) enum CheckDecision {
 
 pub(crate) fn decide_check(input: &CheckDecisionInput) -> CheckDecision {
     match input.row {
-        Some(row) if !input.is_local && row.state != MarkerRow::COMMITTED.state => {
-            CheckDecision::Respond(Verdict::Unknown)
-        }
+        Some(row) if !input.is_local && row != MarkerState::COMMITTED => CheckDecision::Respond(Verdict::Unknown),
         Some(row) => CheckDecision::Respond(verdict_for(row)),
         None if !input.is_local => CheckDecision::Respond(Verdict::Unknown),
         None if input.born < input.horizon => CheckDecision::Respond(Verdict::Unknown),
@@ -100,7 +80,7 @@ fn age(input: &CheckDecisionInput) -> Duration {
 }
 
 /// Decides after the tombstone's key was taken: the row that has the key decides.
-pub(crate) fn decide_after_conflict(row: Option<MarkerRow>) -> Verdict {
+pub(crate) fn decide_after_conflict(row: Option<MarkerState>) -> Verdict {
     row.map_or(Verdict::Unknown, verdict_for)
 }
 
@@ -129,47 +109,6 @@ impl<E> CommitOutcome<E> {
     }
 }
 
-/// Why a half message was not acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HalfSendFailureCause {
-    /// No broker would take this message.
-    Message,
-    /// The broker was not reached, was busy, or was not sure. The half message may be stored nevertheless.
-    Broker,
-}
-
-/// Says whether a transaction without a half message may go on and leave its message in the outbox.
-pub(crate) fn goes_to_outbox(has_outbox: bool, fault: HalfSendFailureCause) -> bool {
-    has_outbox && fault == HalfSendFailureCause::Broker
-}
-
-/// What the relay does with a message after it has tried to send its half message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RelayAction {
-    /// The half message is stored. Delete the row and insert the marker in one transaction, then tell the broker COMMIT.
-    Publish,
-    /// No broker takes this message. Try it later and go on with the next ones.
-    Postpone,
-    /// An earlier message found no broker. Wait, so that nothing overtakes it.
-    Wait,
-}
-
-pub(crate) fn relay_batch(
-    half_messages: impl IntoIterator<Item = Result<(), HalfSendFailureCause>>,
-) -> Vec<RelayAction> {
-    let mut stopped = false;
-    let decide = |half| match half {
-        _ if stopped => RelayAction::Wait,
-        Ok(()) => RelayAction::Publish,
-        Err(HalfSendFailureCause::Message) => RelayAction::Postpone,
-        Err(HalfSendFailureCause::Broker) => {
-            stopped = true;
-            RelayAction::Wait
-        }
-    };
-    half_messages.into_iter().map(decide).collect()
-}
-
 /// Returns the time that a clean-up goes by. It is at most as much later than the last round as a monotonic clock has
 /// advanced. In the first round it is at most the time of the newest row. So a clock that leaps ahead deletes no row that
 /// is still needed, and raises no horizon into the future.
@@ -184,19 +123,10 @@ pub(crate) fn trusted_time(
     }
 }
 
-/// Returns the pause before a message that no broker takes is tried again. It doubles each time, up to an hour. The
-/// relay never drops a message.
-pub(crate) fn retry_delay(attempts: u32) -> Duration {
-    const MAX_DELAY: Duration = Duration::from_secs(3600);
-    Duration::from_secs(1).saturating_mul(2_u32.saturating_pow(attempts)).min(MAX_DELAY)
-}
-
-pub(crate) fn verdict_for(row: MarkerRow) -> Verdict {
-    const COMMITTED: i64 = MarkerRow::COMMITTED.state;
-    const TOMBSTONE: i64 = MarkerRow::TOMBSTONE.state;
-    match (row.state, row.mode) {
-        (COMMITTED, MODE_HALF) => Verdict::Commit,
-        (COMMITTED, MODE_OUTBOX) | (TOMBSTONE, _) => Verdict::Rollback,
+pub(crate) fn verdict_for(row: MarkerState) -> Verdict {
+    match row {
+        MarkerState::COMMITTED => Verdict::Commit,
+        MarkerState::TOMBSTONE => Verdict::Rollback,
         _ => Verdict::Unknown,
     }
 }
@@ -208,9 +138,9 @@ mod tests {
     const HORIZON: i64 = 1_000_000;
     const DEADLINE: i64 = 30_000;
 
-    fn step(row: Option<(i64, i64)>, born: i64, now: i64, known_for: i64) -> CheckDecision {
+    fn step(row: Option<i64>, born: i64, now: i64, known_for: i64) -> CheckDecision {
         decide_check(&CheckDecisionInput {
-            row: row.map(|(state, mode)| MarkerRow { state, mode }),
+            row: row.map(MarkerState),
             horizon: UnixMillis(HORIZON),
             born: UnixMillis(born),
             now: UnixMillis(now),
@@ -223,10 +153,9 @@ mod tests {
     #[test]
     fn foreign_transaction_is_unknown_unless_its_marker_is_committed() {
         for (row, expected) in [
-            (Some(MarkerRow::COMMITTED), Verdict::Commit),
-            (Some(MarkerRow::OUTBOXED), Verdict::Rollback),
-            (Some(MarkerRow::TOMBSTONE), Verdict::Unknown),
-            (Some(MarkerRow { state: 3, mode: 0 }), Verdict::Unknown),
+            (Some(MarkerState::COMMITTED), Verdict::Commit),
+            (Some(MarkerState::TOMBSTONE), Verdict::Unknown),
+            (Some(MarkerState(3)), Verdict::Unknown),
             (None, Verdict::Unknown),
         ] {
             for born in [HORIZON - 1, HORIZON] {
@@ -245,13 +174,10 @@ mod tests {
         use Verdict::{Commit, Rollback, Unknown};
         let cases = [
             // a row decides, whatever its age
-            (Some((1, 0)), Respond(Commit)),
-            (Some((1, 1)), Respond(Rollback)),
-            (Some((2, 0)), Respond(Rollback)),
-            (Some((2, 1)), Respond(Rollback)),
-            (Some((1, 2)), Respond(Unknown)),
-            (Some((3, 0)), Respond(Unknown)),
-            (Some((0, 0)), Respond(Unknown)),
+            (Some(1), Respond(Commit)),
+            (Some(2), Respond(Rollback)),
+            (Some(3), Respond(Unknown)),
+            (Some(0), Respond(Unknown)),
         ];
         for (row, expected) in cases {
             for born in [0, HORIZON - 1, HORIZON, HORIZON + 1] {
@@ -282,12 +208,9 @@ mod tests {
             let step = step(None, born, born + age, known);
             assert_eq!(step, expected, "no row, born {born} age {age} known {known}");
         }
-        for (row, expected) in [
-            (None, Unknown),
-            (Some(MarkerRow::COMMITTED), Commit),
-            (Some(MarkerRow::OUTBOXED), Rollback),
-            (Some(MarkerRow::TOMBSTONE), Rollback),
-        ] {
+        for (row, expected) in
+            [(None, Unknown), (Some(MarkerState::COMMITTED), Commit), (Some(MarkerState::TOMBSTONE), Rollback)]
+        {
             assert_eq!(decide_after_conflict(row), expected, "second look at {row:?}");
         }
     }
@@ -302,14 +225,6 @@ mod tests {
             (CommitOutcome::Ended, None),
         ] {
             assert_eq!(ending.verdict(), expected, "{ending:?}");
-        }
-        for (has_outbox, fault, goes) in [
-            (true, HalfSendFailureCause::Broker, true),
-            (true, HalfSendFailureCause::Message, false),
-            (false, HalfSendFailureCause::Broker, false),
-            (false, HalfSendFailureCause::Message, false),
-        ] {
-            assert_eq!(goes_to_outbox(has_outbox, fault), goes, "{has_outbox} {fault:?}");
         }
     }
 
@@ -330,21 +245,5 @@ mod tests {
             let trusted_time = trusted_time(UnixMillis(now), last_round, UnixMillis(newest_row));
             assert_eq!(trusted_time, UnixMillis(expected), "{what}");
         }
-    }
-
-    #[test]
-    fn relay_keeps_order_when_the_broker_is_down() {
-        use RelayAction::{Postpone, Publish, Wait};
-        let (stored, illegal, down) = (Ok(()), Err(HalfSendFailureCause::Message), Err(HalfSendFailureCause::Broker));
-        for (half_messages, expected) in [
-            (vec![], vec![]),
-            (vec![stored, stored], vec![Publish, Publish]),
-            (vec![illegal, stored], vec![Postpone, Publish]),
-            (vec![stored, down, stored, illegal], vec![Publish, Wait, Wait, Wait]),
-            (vec![down, down], vec![Wait, Wait]),
-        ] {
-            assert_eq!(relay_batch(half_messages.clone()), expected, "{half_messages:?}");
-        }
-        assert_eq!([0, 1, 4, 12, u32::MAX].map(|it| retry_delay(it).as_secs()), [1, 2, 16, 3600, 3600]);
     }
 }

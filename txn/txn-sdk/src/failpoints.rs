@@ -85,19 +85,16 @@ pub(crate) async fn during<T>(point: &'static str, work: impl Future<Output = T>
 
 /// Runs `work` to its end. Never returns if `will_abort` says so, which is asked after the first poll.
 #[cfg(feature = "failpoints")]
-async fn withhold_response_if<T>(will_abort: impl FnOnce() -> bool, mut work: impl Future<Output = T> + Unpin) -> T {
+async fn withhold_response_if<T>(will_abort: impl FnOnce() -> bool, work: impl Future<Output = T> + Unpin) -> T {
     // This poll usually sends the request. A client without a connection needs more, and a fast server responds within it.
-    let first_poll = futures_util::poll!(&mut work);
-    if will_abort() {
-        if first_poll.is_pending() {
-            work.await;
-        }
+    let mut work = futures_util::future::maybe_done(work);
+    let _ = futures_util::poll!(&mut work);
+    let is_withheld = will_abort();
+    (&mut work).await;
+    if is_withheld {
         return std::future::pending().await;
     }
-    match first_poll {
-        std::task::Poll::Ready(response) => response,
-        std::task::Poll::Pending => work.await,
-    }
+    std::pin::Pin::new(&mut work).take_output().expect("the work is done")
 }
 
 #[cfg(not(feature = "failpoints"))]

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
-use mq_protocol::{ids::UnixMillis, unique_key::derive_unique_key};
+use mq_protocol::ids::UnixMillis;
 use uuid::{Builder, Uuid};
 
 /// The property that carries the id. UNIQ_KEY stays as Java lays it out, because tools decode a time from it.
@@ -90,11 +90,6 @@ impl TransactionId {
         let random = *Uuid::new_v4().as_bytes();
         let tail = random.last_chunk().expect("a UUID has sixteen bytes");
         Self(Builder::from_unix_timestamp_millis(u64::try_from(born.0).unwrap_or(0), tail).into_uuid())
-    }
-
-    /// Returns the unique key that all copies of this transaction's outbox row have.
-    pub(crate) fn outbox_unique_key(&self) -> String {
-        derive_unique_key(self.0.as_bytes().last_chunk().expect("a UUID has sixteen bytes"), self.born())
     }
 
     /// Returns the time at which the transaction began, by the clock of its process.

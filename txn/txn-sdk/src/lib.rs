@@ -82,8 +82,8 @@
 //! the marker's key, so that the transaction can no longer commit. Only then the message is cancelled. The SDK creates
 //! its tables (`checkback_*`) itself, unless your own [`migrations`] have.
 //!
-//! Services in other languages write the marker and send the half message themselves. A [`TxnChecker`] responds to their
-//! checkbacks.
+//! With [`TxnProducerBuilder::outbox`], the same calls insert each message into a table instead, so they need no broker. A relay
+//! then runs steps 1 to 3 for those rows. Services in other languages insert such rows too, and a [`TxnRelay`] publishes them.
 //!
 //! # Credentials and TLS
 //!
@@ -104,7 +104,6 @@
 
 #![deny(missing_docs, clippy::missing_errors_doc)]
 
-mod checker;
 mod cleanup;
 mod clock;
 mod consumer;
@@ -117,13 +116,13 @@ mod metrics;
 pub mod migrations;
 mod outbox;
 mod producer;
+mod relay;
 mod schema;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod tables;
 mod trace;
 
-pub use checker::{CheckedDatabase, CheckedDatabaseOptions, CheckedDatabaseStatus, TxnChecker};
 pub use consumer::{
     AtLeastOnce, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryMode, DeliveryResult,
     HandlerResult, Inbox, InboxError, InboxReader, Msg, RawBody, Subscription,
@@ -140,9 +139,11 @@ pub use mq_client::{
 };
 #[cfg(feature = "tls")]
 pub use mq_client::{TlsConnector, TlsError};
-pub use outbox::OutboxOptions;
+pub use outbox::{OutboxEntry, OutboxTable, PublishMode, SwitchTopicError};
 pub use producer::{
-    BuildError, CheckRequest, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker, PendingTransaction,
-    PublishReceipt, Transaction, TxnError, TxnProducer, TxnProducerBuilder, VerdictSource,
+    BuildError, CheckRequest, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker, OutboxBacklog,
+    PendingTransaction, PublishReceipt, Transaction, TxnError, TxnProducer, TxnProducerBuilder, VerdictSource,
 };
+pub use relay::{DEFAULT_GROUP, RelayDatabase, RelayDatabaseOptions, RelayDatabaseStatus, RelayOptions, TxnRelay};
 pub use tables::marker::{CommittedMarker, MarkerGroupAndTopic};
+pub use tables::outbox::OutboxSequence;

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, level_filters::LevelFilter};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
-use txn_sdk::{Consumer, Inbox, Message, Msg, OutboxOptions, Transaction, TxnProducer};
+use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
 
 #[derive(Clone, Debug, Default)]
 struct ExportedSpans(Arc<Mutex<Vec<SpanData>>>);
@@ -62,7 +62,7 @@ async fn trace_of_a_request_continues_through_messages_and_handlers() -> anyhow:
     let traces = tracing_opentelemetry::layer().with_tracer(provider.tracer("orders"));
     tracing_subscriber::registry().with(traces).with(LevelFilter::INFO).init();
 
-    let mut broker = Cluster::start(ClusterOptions::default()).await?;
+    let broker = Cluster::start(ClusterOptions::default()).await?;
     let directory = tempfile::tempdir()?;
     let db = SqlitePool::connect(&format!("sqlite://{}/shop.db?mode=rwc", directory.path().display())).await?;
     let producer = |group: &str| {
@@ -70,7 +70,7 @@ async fn trace_of_a_request_continues_through_messages_and_handlers() -> anyhow:
         builder.topics(["ORDER_PAID", "PACKET_ISSUED"])
     };
     let with_half_messages = producer("orders").send_timeout(mq_test_support::TIMEOUT).build().await?;
-    let with_outbox = producer("orders-with-outbox").outbox(OutboxOptions::default()).build().await?;
+    let with_outbox = producer("orders-with-outbox").outbox().build().await?;
     let consumer = Consumer::builder(broker.name_servers())
         .group("red-packets")
         .inbox(Inbox::for_producer(&with_half_messages))
@@ -79,16 +79,10 @@ async fn trace_of_a_request_continues_through_messages_and_handlers() -> anyhow:
     let stop = CancellationToken::new();
     let running = tokio::spawn(consumer.run_until(stop.clone().cancelled_owned()));
 
-    for (txn, is_broker_down) in [(&with_half_messages, false), (&with_outbox, true)] {
+    for txn in [&with_half_messages, &with_outbox] {
         let request = tracing::info_span!("POST /orders/7/pay");
         let trace = request.context().span().span_context().trace_id();
-        if is_broker_down {
-            broker.stop_broker().await?;
-        }
         Box::pin(pay(txn)).instrument(request).await?;
-        if is_broker_down {
-            broker.restart().await?;
-        }
 
         let created = spans.find(trace, "create ORDER_PAID").await;
         let processed = spans.find(trace, "process ORDER_PAID").await;

@@ -19,8 +19,8 @@ use futures_util::FutureExt;
 use mq_process::Supervisor;
 use mq_protocol::ByteString;
 use mq_protocol::body::{
-    self, CheckerRole, ConsumeDirectlyResult, ConsumerData, ConsumerOffsetsByClient, HeartbeatData, InboxStatus,
-    ProducerData, ResetOffsetBody,
+    self, ConsumeDirectlyResult, ConsumerData, ConsumerOffsetsByClient, HeartbeatData, InboxStatus, ProducerData,
+    ResetOffsetBody,
 };
 use mq_protocol::codes::request;
 use mq_protocol::command::{Command, Language};
@@ -50,6 +50,8 @@ pub(crate) use failover::{FailoverRetryPolicy, RequestOptions, remaining_hold, r
 const MISSING_ROUTE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the client tries to reconnect to a lost broker before it reads the routes again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A broker rejects a heartbeat that declares more.
+const MAX_DECLARED_DATABASES: usize = 1_024;
 /// How long a stopping producer or consumer waits for brokers that do not respond. A consumer waits twice: for its
 /// tasks, and to unregister. Both together take less than two seconds.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
@@ -153,19 +155,13 @@ pub(crate) struct ClientInner {
 #[derive(Default)]
 pub(crate) struct RegisteredProducer {
     pub(crate) topics: Vec<ByteString>,
+    pub(crate) databases: Vec<String>,
     pub(crate) checks: Option<Arc<CheckDispatcher>>,
-    /// Heartbeats leave the group out.
-    pub(crate) is_paused: bool,
+    /// It registers at all brokers, and not only at those of its topics.
+    pub(crate) uses_all_brokers: bool,
     /// The tracer, which belongs to the producer. The reference is weak, because a strong one would keep this client
     /// alive.
     pub(crate) tracer: Option<WeakTracer>,
-}
-
-impl RegisteredProducer {
-    /// A dedicated checker is asked about every topic of its group, so it registers at all brokers.
-    fn is_dedicated_checker(&self) -> bool {
-        self.checks.as_ref().is_some_and(|checks| checks.role == CheckerRole::Dedicated)
-    }
 }
 
 /// A consumer, as its client sees it.
@@ -330,9 +326,9 @@ impl ClientInner {
         group: ByteString,
         producer: RegisteredProducer,
     ) -> Result<(), ClientError> {
-        let is_dedicated_checker = producer.is_dedicated_checker();
+        let uses_all_brokers = producer.uses_all_brokers;
         let mut routes = producer.topics.clone();
-        if is_dedicated_checker {
+        if uses_all_brokers {
             routes.push(ALL_BROKERS.into());
         }
         for topic in &routes {
@@ -348,7 +344,7 @@ impl ClientInner {
         self.producers.lock().insert(group.clone(), producer);
         // The name servers may also list the brokers of another cluster, which has other users.
         if let Some(denial) = self.heartbeat_new_group().await
-            && !(is_dedicated_checker && self.is_registered(&group))
+            && !(uses_all_brokers && self.is_registered(&group))
         {
             self.producers.lock().remove(&group);
             self.heartbeat_all().await;
@@ -365,14 +361,23 @@ impl ClientInner {
         self.producers.lock().get(group).and_then(|producer| producer.checks.clone())
     }
 
-    /// Says whether every broker of the group's topics knows this client on its present connection. A dedicated checker
-    /// without topics needs any one broker.
+    pub(crate) async fn declare_database(&self, group: &str, database: String) {
+        if let Some(RegisteredProducer { databases, .. }) = self.producers.lock().get_mut(group)
+            && databases.len() < MAX_DECLARED_DATABASES
+        {
+            databases.push(database);
+        }
+        self.heartbeat_all().await;
+    }
+
+    /// Says whether every broker of the group's topics knows this client on its present connection. A producer that uses
+    /// all brokers needs any one of them.
     pub(crate) fn is_registered(&self, group: &str) -> bool {
-        let (topics, is_dedicated_checker) = match self.producers.lock().get(group) {
-            Some(producer) if !producer.is_paused => (producer.topics.clone(), producer.is_dedicated_checker()),
-            _ => return false,
+        let (topics, uses_all_brokers) = match self.producers.lock().get(group) {
+            Some(producer) => (producer.topics.clone(), producer.uses_all_brokers),
+            None => return false,
         };
-        if is_dedicated_checker && topics.is_empty() {
+        if uses_all_brokers {
             return self.routes.addresses(false).iter().any(|master| self.is_known_at(master));
         }
         let routes: Option<Vec<_>> = topics.iter().map(|topic| self.routes.found(topic)).collect();
@@ -441,21 +446,6 @@ impl ClientInner {
         if let Some(group) = &consumer_group {
             self.consumers.lock().remove(group);
         }
-        self.send_unregister(producer_group, consumer_group, deadline).await;
-    }
-
-    pub(crate) fn set_paused(&self, group: &str, is_paused: bool) {
-        if let Some(producer) = self.producers.lock().get_mut(group) {
-            producer.is_paused = is_paused;
-        }
-    }
-
-    pub(crate) async fn send_unregister(
-        &self,
-        producer_group: Option<ByteString>,
-        consumer_group: Option<ByteString>,
-        deadline: Instant,
-    ) {
         let header = UnregisterClient { client_id: self.id.clone(), producer_group, consumer_group };
         let command = Command::request_with(request::UNREGISTER_CLIENT, &header);
         let mut calls = JoinSet::new();
@@ -476,10 +466,10 @@ impl ClientInner {
 
     fn heartbeat_data(&self) -> HeartbeatData {
         let producers = self.producers.lock();
-        let producer_data = producers.iter().filter(|(_, it)| !it.is_paused).map(|(group, producer)| ProducerData {
+        let producer_data = producers.iter().map(|(group, producer)| ProducerData {
             group_name: group.to_string(),
             checkback_topics: producer.topics.iter().map(ToString::to_string).collect(),
-            checkback_checker_role: producer.checks.as_ref().map_or(CheckerRole::None, |checks| checks.role),
+            checkback_databases: producer.databases.clone(),
         });
         let consumers = self.consumers.lock();
         HeartbeatData {

@@ -49,7 +49,7 @@ pub use mq_auth::{Credentials, Secret};
 #[cfg(feature = "tls")]
 pub use mq_net::{TlsConnector, TlsError};
 pub use mq_process::{Supervisor, TaskPanicError};
-pub use mq_protocol::body::{CheckerRole, InboxStatus, MessageQueue, StuckKey, TxnActionRequest};
+pub use mq_protocol::body::{InboxStatus, MessageQueue, StuckKey, TxnActionRequest};
 pub use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 pub use mq_protocol::properties::{Properties, name as property};
 pub use producer::{

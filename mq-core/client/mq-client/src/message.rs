@@ -151,6 +151,12 @@ impl Message {
         self
     }
 
+    /// Returns the time of [`Message::born_at`], if it is set.
+    #[must_use]
+    pub fn born_time(&self) -> Option<UnixMillis> {
+        self.born_timestamp
+    }
+
     /// Returns the number of [`Message::flag`].
     #[must_use]
     pub fn user_flag(&self) -> i32 {

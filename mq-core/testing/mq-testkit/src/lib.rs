@@ -6,7 +6,6 @@
 
 pub mod apache;
 pub mod certificate;
-pub mod checker;
 pub mod child;
 pub mod cluster;
 pub mod database;
@@ -19,6 +18,7 @@ pub mod pgpool;
 pub mod postgres_counter;
 pub mod process;
 pub mod redis;
+pub mod relay;
 pub mod replica;
 pub mod s3;
 pub mod scaling;

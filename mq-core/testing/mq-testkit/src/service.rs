@@ -38,8 +38,6 @@ pub const SPRING_JPA_ROUTING: Variant = Variant { language: "spring", name: "jpa
 /// These two run on Spring Boot 3.5, and on the MySQL URLs in the variable `DRIVER_SHARDS`, separated by spaces.
 pub const SPRING_JDBC_SHARDINGSPHERE: Variant = Variant { language: "spring", name: "jdbc,shardingsphere" };
 pub const SPRING_JPA_SHARDINGSPHERE: Variant = Variant { language: "spring", name: "jpa,shardingsphere" };
-/// It does not use our starter, and takes its verdict from `afterCompletion`.
-pub const SPRING_CONTROL: Variant = Variant { language: "spring", name: "control" };
 pub const GO_SQL: Variant = Variant { language: "go", name: "sql" };
 pub const GO_PGX: Variant = Variant { language: "go", name: "pgx" };
 pub const GO_GORM: Variant = Variant { language: "go", name: "gorm" };
@@ -51,8 +49,10 @@ pub const PYTHON_SQLALCHEMY_ASYNC: Variant = Variant { language: "python", name:
 pub const PYTHON_DJANGO: Variant = Variant { language: "python", name: "django" };
 /// Its transactions are views under `ATOMIC_REQUESTS`.
 pub const PYTHON_DJANGO_REQUESTS: Variant = Variant { language: "python", name: "django-requests" };
-/// Its driver is a part of the checker's tests, so [`Variant::driver`] does not find it.
+/// It sends half messages. Its driver is a part of the relay's tests, so [`Variant::driver`] does not find it.
 pub const RUST: Variant = Variant { language: "rust", name: "sea-orm" };
+/// The driver of [`RUST`] with the outbox, and a relay in its own process.
+pub const RUST_OUTBOX: Variant = Variant { language: "rust", name: "sea-orm,outbox" };
 
 /// What a service connects to. Addresses are separated by semicolons.
 pub struct ServiceOptions<'a> {

@@ -1,15 +1,14 @@
 -- The tables of txn-sdk on MySQL and MariaDB. Copy this file into your own migrations, or let the SDK run it.
 -- Running it twice changes nothing. Keys are binary, so that no collation makes two of them equal.
 
--- One row for each transaction, written inside it, or a tombstone that a checkback wrote.
+-- One row for each half message or set, written inside its transaction, or a tombstone that a checkback wrote. group_id is a
+-- hash of the producer group, and tx_id begins with the time.
 CREATE TABLE IF NOT EXISTS checkback_marker (
-    tx_id          VARBINARY(16)  NOT NULL PRIMARY KEY,
-    producer_group VARCHAR(255)   NOT NULL,
-    topic          VARCHAR(255)   NOT NULL,
-    state          BIGINT         NOT NULL,
-    mode           BIGINT         NOT NULL,
-    created_ms     BIGINT         NOT NULL,
-    message_keys   VARBINARY(255) NOT NULL DEFAULT ''
+    group_id     INTEGER        NOT NULL,
+    state        TINYINT        NOT NULL,
+    tx_id        VARBINARY(16)  NOT NULL PRIMARY KEY,
+    topic        VARCHAR(255)   NOT NULL,
+    message_keys VARBINARY(255) NOT NULL DEFAULT ''
 ) ENGINE=InnoDB CHARACTER SET utf8mb4;
 
 -- One row for each producer group: markers older than its horizon may have been deleted.
@@ -20,15 +19,22 @@ CREATE TABLE IF NOT EXISTS checkback_cleaned (
 
 -- One row for each order key: its last message and its queue. The time is in hours, so that few updates change the index.
 CREATE TABLE IF NOT EXISTS checkback_order (
-    producer_group VARBINARY(255)  NOT NULL,
-    topic          VARBINARY(255)  NOT NULL,
-    order_key      VARBINARY(128)  NOT NULL,
-    last_tx_id     VARBINARY(16)   NOT NULL DEFAULT '',
-    home           VARBINARY(1024) NOT NULL DEFAULT '',
-    updated_hour   BIGINT          NOT NULL,
-    PRIMARY KEY (producer_group, topic, order_key),
-    INDEX checkback_order_age (updated_hour, producer_group)
+    group_id     INTEGER         NOT NULL,
+    updated_hour INTEGER         NOT NULL,
+    topic        VARBINARY(255)  NOT NULL,
+    order_key    VARBINARY(128)  NOT NULL,
+    last_tx_id   VARBINARY(16)   NOT NULL DEFAULT '',
+    home         VARBINARY(1024) NOT NULL DEFAULT '',
+    PRIMARY KEY (group_id, topic, order_key),
+    INDEX checkback_order_age (updated_hour, group_id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC;
+
+-- One row for each topic that a producer group orders with half messages. The outbox takes no order key for such a topic.
+CREATE TABLE IF NOT EXISTS checkback_direct_topic (
+    producer_group VARBINARY(255) NOT NULL,
+    topic          VARBINARY(255) NOT NULL,
+    PRIMARY KEY (producer_group, topic)
+) ENGINE=InnoDB;
 
 -- One row for each message whose effect is in this database. subscription_id is a hash of the consumer group and the topic.
 -- Only a row with a business key has a message_id.
@@ -49,32 +55,63 @@ CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
     allow_until_ms  BIGINT NOT NULL DEFAULT 0
 ) ENGINE=InnoDB;
 
--- How long the checker keeps the inbox rows of a consumer group. A group without a row has seven days.
+-- How long the relay keeps the inbox rows of a consumer group. A group without a row has seven days.
 CREATE TABLE IF NOT EXISTS checkback_inbox_group (
     consumer_group VARBINARY(255) NOT NULL PRIMARY KEY,
     retention_ms   BIGINT         NOT NULL
 ) ENGINE=InnoDB;
 
--- One row for each message that waits for a broker.
+-- One row for each message that waits for the relay. Services insert the columns up to key_version. Columns are longer than
+-- their limits, so that a server without strict mode rejects a value instead of cutting it.
 CREATE TABLE IF NOT EXISTS checkback_outbox (
-    tx_id          VARBINARY(16)  NOT NULL PRIMARY KEY,
-    producer_group VARBINARY(255) NOT NULL,
+    topic          VARCHAR(128)   NOT NULL,
+    body           MEDIUMBLOB     NOT NULL,
+    producer_group VARCHAR(121)   NOT NULL DEFAULT 'default',
+    tag            TEXT,
+    message_keys   TEXT,
+    properties     TEXT,
+    delay_ms       BIGINT,
+    order_key      VARBINARY(129),
+    key_version    BIGINT,
+    seq            BIGINT         NOT NULL AUTO_INCREMENT PRIMARY KEY,
+    id             VARCHAR(36)    NOT NULL DEFAULT (UUID()),
+    created_ms     BIGINT         NOT NULL DEFAULT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000),
+    is_rejected    BOOLEAN        NOT NULL DEFAULT FALSE,
+    last_error     TEXT,
+    body_bytes     INTEGER        AS (length(body)) STORED /*!80023 INVISIBLE */,
+    INDEX checkback_outbox_rejected (is_rejected, order_key),
+    CONSTRAINT checkback_topic_is_valid CHECK (length(topic) BETWEEN 1 AND 127 AND topic NOT REGEXP '[^a-zA-Z0-9_%|-]'),
+    CONSTRAINT checkback_body_has_1_byte_to_4_mib CHECK (length(body) BETWEEN 1 AND 4194304),
+    CONSTRAINT checkback_group_is_valid
+        CHECK (length(producer_group) BETWEEN 1 AND 120 AND producer_group NOT REGEXP '[^a-zA-Z0-9_%|-]'),
+    CONSTRAINT checkback_properties_are_a_json_object
+        CHECK (properties IS NULL OR (JSON_VALID(properties) AND JSON_TYPE(properties) = 'OBJECT')),
+    CONSTRAINT checkback_tag_keys_and_properties_have_30000_bytes_at_most
+        CHECK (length(concat_ws('', tag, message_keys, properties)) <= 30000),
+    CONSTRAINT checkback_order_key_has_1_to_128_bytes CHECK (length(order_key) BETWEEN 1 AND 128),
+    CONSTRAINT checkback_order_key_is_locked_and_topic_is_not_direct CHECK (order_key IS NULL OR key_version IS NOT NULL),
+    CONSTRAINT checkback_id_and_created_ms_are_set CHECK (length(id) > 0 AND created_ms > 0),
+    CONSTRAINT checkback_delay_is_positive CHECK (delay_ms > 0),
+    CONSTRAINT checkback_delay_excludes_order_key CHECK (delay_ms IS NULL OR order_key IS NULL)
+) ENGINE=InnoDB ROW_FORMAT=DYNAMIC CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
+
+-- One row for each order key of the outbox. A service locks it before its message gets a number, and copies its version into
+-- key_version. So a key's numbers are in commit order. A trigger could do that, but an ordinary user may not create one.
+CREATE TABLE IF NOT EXISTS checkback_outbox_key (
+    producer_group VARBINARY(255) NOT NULL DEFAULT 'default',
     topic          VARBINARY(255) NOT NULL,
-    properties     BLOB           NOT NULL,
-    body           LONGBLOB       NOT NULL,
-    flag           BIGINT         NOT NULL,
-    due_ms         BIGINT         NOT NULL,
-    attempts       BIGINT         NOT NULL,
-    INDEX checkback_outbox_order (producer_group, topic, tx_id)
+    order_key      VARBINARY(129) NOT NULL,
+    version        BIGINT         NOT NULL DEFAULT 1,
+    updated_at     DATETIME       NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP,
+    PRIMARY KEY (producer_group, topic, order_key),
+    INDEX checkback_outbox_key_age (producer_group, updated_at)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC;
 
--- One row for each producer group and topic: the instance that relays its outbox.
+-- One row for each producer group: the relay that publishes its outbox rows.
 CREATE TABLE IF NOT EXISTS checkback_lease (
-    producer_group VARBINARY(255) NOT NULL,
-    topic          VARBINARY(255) NOT NULL,
+    producer_group VARBINARY(255) NOT NULL PRIMARY KEY,
     holder         VARBINARY(16)  NOT NULL,
-    until_ms       BIGINT         NOT NULL,
-    PRIMARY KEY (producer_group, topic)
+    until_ms       BIGINT         NOT NULL
 ) ENGINE=InnoDB;
 
 -- One row: the name of this database, which travels with its half messages.

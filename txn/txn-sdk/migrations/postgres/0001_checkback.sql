@@ -1,15 +1,14 @@
 -- The tables of txn-sdk on PostgreSQL. Copy this file into your own migrations, or let the SDK run it.
 -- Running it twice changes nothing. Keys are binary, so that no collation makes two of them equal.
 
--- One row for each transaction, written inside it, or a tombstone that a checkback wrote.
+-- One row for each half message or set, written inside its transaction, or a tombstone that a checkback wrote. group_id is a
+-- hash of the producer group, and tx_id begins with the time.
 CREATE TABLE IF NOT EXISTS checkback_marker (
-    tx_id          BYTEA  NOT NULL PRIMARY KEY,
-    producer_group TEXT   NOT NULL,
-    topic          TEXT   NOT NULL,
-    state          BIGINT NOT NULL,
-    mode           BIGINT NOT NULL,
-    created_ms     BIGINT NOT NULL,
-    message_keys   BYTEA  NOT NULL DEFAULT ''
+    group_id     INTEGER  NOT NULL,
+    state        SMALLINT NOT NULL,
+    tx_id        BYTEA    NOT NULL PRIMARY KEY,
+    topic        TEXT     NOT NULL,
+    message_keys BYTEA    NOT NULL DEFAULT ''
 );
 
 -- One row for each producer group: markers older than its horizon may have been deleted.
@@ -20,15 +19,22 @@ CREATE TABLE IF NOT EXISTS checkback_cleaned (
 
 -- One row for each order key: its last message and its queue. The time is in hours, so that few updates change the index.
 CREATE TABLE IF NOT EXISTS checkback_order (
-    producer_group BYTEA  NOT NULL,
-    topic          BYTEA  NOT NULL,
-    order_key      BYTEA  NOT NULL,
-    last_tx_id     BYTEA  NOT NULL DEFAULT '',
-    home           BYTEA  NOT NULL DEFAULT '',
-    updated_hour   BIGINT NOT NULL,
-    PRIMARY KEY (producer_group, topic, order_key)
-) WITH (fillfactor = 80);
-CREATE INDEX IF NOT EXISTS checkback_order_age ON checkback_order (updated_hour, producer_group);
+    group_id     INTEGER NOT NULL,
+    updated_hour INTEGER NOT NULL,
+    topic        BYTEA   NOT NULL,
+    order_key    BYTEA   NOT NULL,
+    last_tx_id   BYTEA   NOT NULL DEFAULT '',
+    home         BYTEA   NOT NULL DEFAULT '',
+    PRIMARY KEY (group_id, topic, order_key)
+) WITH (fillfactor = 90);
+CREATE INDEX IF NOT EXISTS checkback_order_age ON checkback_order (updated_hour, group_id);
+
+-- One row for each topic that a producer group orders with half messages. The outbox takes no order key for such a topic.
+CREATE TABLE IF NOT EXISTS checkback_direct_topic (
+    producer_group TEXT NOT NULL,
+    topic          TEXT NOT NULL,
+    PRIMARY KEY (producer_group, topic)
+);
 
 -- One row for each message whose effect is in this database. subscription_id is a hash of the consumer group and the topic.
 -- Only a row with a business key has a message_id.
@@ -49,32 +55,64 @@ CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
     allow_until_ms  BIGINT NOT NULL DEFAULT 0
 );
 
--- How long the checker keeps the inbox rows of a consumer group. A group without a row has seven days.
+-- How long the relay keeps the inbox rows of a consumer group. A group without a row has seven days.
 CREATE TABLE IF NOT EXISTS checkback_inbox_group (
     consumer_group BYTEA  NOT NULL PRIMARY KEY,
     retention_ms   BIGINT NOT NULL
 );
 
--- One row for each message that waits for a broker.
+-- One row for each message that waits for the relay. Services insert the columns up to order_key.
 CREATE TABLE IF NOT EXISTS checkback_outbox (
-    tx_id          BYTEA  NOT NULL PRIMARY KEY,
-    producer_group BYTEA  NOT NULL,
-    topic          BYTEA  NOT NULL,
-    properties     BYTEA  NOT NULL,
-    body           BYTEA  NOT NULL,
-    flag           BIGINT NOT NULL,
-    due_ms         BIGINT NOT NULL,
-    attempts       BIGINT NOT NULL
-);
-CREATE INDEX IF NOT EXISTS checkback_outbox_order ON checkback_outbox (producer_group, topic, tx_id);
+    topic          TEXT    NOT NULL,
+    body           BYTEA   NOT NULL,
+    producer_group TEXT    NOT NULL DEFAULT 'default',
+    tag            TEXT,
+    message_keys   TEXT,
+    properties     TEXT,
+    delay_ms       BIGINT,
+    order_key      TEXT,
+    seq            BIGINT  GENERATED ALWAYS AS IDENTITY (CACHE 1) PRIMARY KEY,
+    id             TEXT    NOT NULL DEFAULT gen_random_uuid(),
+    created_ms     BIGINT  NOT NULL DEFAULT extract(epoch FROM clock_timestamp()) * 1000,
+    is_rejected    BOOLEAN NOT NULL DEFAULT FALSE,
+    last_error     TEXT,
+    CONSTRAINT checkback_topic_is_valid CHECK (length(topic) BETWEEN 1 AND 127 AND topic !~ '[^a-zA-Z0-9_%|-]'),
+    CONSTRAINT checkback_body_has_1_byte_to_4_mib CHECK (length(body) BETWEEN 1 AND 4194304),
+    CONSTRAINT checkback_group_is_valid CHECK (length(producer_group) BETWEEN 1 AND 120 AND producer_group !~ '[^a-zA-Z0-9_%|-]'),
+    CONSTRAINT checkback_properties_are_a_json_object CHECK (json_typeof(properties::json) = 'object'),
+    CONSTRAINT checkback_tag_keys_and_properties_have_30000_bytes_at_most
+        CHECK (octet_length(coalesce(tag, '') || coalesce(message_keys, '') || coalesce(properties, '')) <= 30000),
+    CONSTRAINT checkback_order_key_has_1_to_128_bytes CHECK (octet_length(order_key) BETWEEN 1 AND 128),
+    CONSTRAINT checkback_id_and_created_ms_are_set CHECK (length(id) > 0 AND created_ms > 0),
+    CONSTRAINT checkback_delay_is_positive CHECK (delay_ms > 0),
+    CONSTRAINT checkback_delay_excludes_order_key CHECK (delay_ms IS NULL OR order_key IS NULL)
+) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, vacuum_truncate = FALSE);
+CREATE INDEX IF NOT EXISTS checkback_outbox_rejected ON checkback_outbox (order_key) WHERE is_rejected = TRUE;
 
--- One row for each producer group and topic: the instance that relays its outbox.
+-- Locks an order key until the transaction ends, and only then numbers the row. So a key's numbers are in commit order.
+-- The semicolons begin their lines, because migration tools split a file at each line that ends with one.
+CREATE OR REPLACE FUNCTION checkback_lock_order_key() RETURNS trigger LANGUAGE plpgsql AS 'DECLARE is_direct BOOLEAN; BEGIN
+    EXECUTE concat(''SELECT TRUE FROM '', quote_ident(TG_TABLE_SCHEMA), ''.checkback_direct_topic'',
+        '' WHERE producer_group = $1 AND topic = $2'') INTO is_direct USING NEW.producer_group, NEW.topic
+    ; IF is_direct THEN
+        RAISE check_violation USING CONSTRAINT = ''checkback_topic_is_not_direct'', MESSAGE = concat(
+            ''checkback_topic_is_not_direct: producer group '', NEW.producer_group, '' orders topic '', NEW.topic,
+            '' with half messages, so the outbox takes no order key for it: stop those producers, and run `txn-relay switch-topic`'')
+    ; END IF
+    ; PERFORM pg_advisory_xact_lock((''x'' || left(encode(sha256(convert_to(
+        concat_ws('' '', TG_RELID, NEW.producer_group, NEW.topic, NEW.order_key), ''UTF8'')), ''hex''), 16))::bit(64)::bigint)
+    ; NEW.seq := nextval(pg_get_serial_sequence(TG_RELID::regclass::text, ''seq''))
+    ; RETURN NEW
+    ; END';
+DROP TRIGGER IF EXISTS checkback_lock_order_key ON checkback_outbox;
+CREATE TRIGGER checkback_lock_order_key BEFORE INSERT ON checkback_outbox
+    FOR EACH ROW WHEN (NEW.order_key IS NOT NULL) EXECUTE FUNCTION checkback_lock_order_key();
+
+-- One row for each producer group: the relay that publishes its outbox rows.
 CREATE TABLE IF NOT EXISTS checkback_lease (
-    producer_group BYTEA  NOT NULL,
-    topic          BYTEA  NOT NULL,
+    producer_group TEXT   NOT NULL PRIMARY KEY,
     holder         BYTEA  NOT NULL,
-    until_ms       BIGINT NOT NULL,
-    PRIMARY KEY (producer_group, topic)
+    until_ms       BIGINT NOT NULL
 );
 
 -- One row: the name of this database, which travels with its half messages.
@@ -83,13 +121,14 @@ CREATE TABLE IF NOT EXISTS checkback_database (
     id  BYTEA  NOT NULL
 );
 
--- Inserts a marker for the Rust SDK. It fails if the commit would not be durable, or if $8 is the id of another database.
-CREATE OR REPLACE PROCEDURE checkback_mark(BYTEA, TEXT, TEXT, BIGINT, BIGINT, BIGINT, BYTEA, BYTEA) LANGUAGE plpgsql AS 'BEGIN
-    INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) VALUES ($1, $2, $3,
+-- Inserts a marker. It fails if the commit would not be durable, or if $6 is the id of another database.
+CREATE OR REPLACE PROCEDURE checkback_mark(INTEGER, INTEGER, BYTEA, TEXT, BYTEA, BYTEA) LANGUAGE plpgsql AS 'BEGIN
+    INSERT INTO checkback_marker (group_id, state, tx_id, topic, message_keys) VALUES (
+        (SELECT $1 FROM checkback_database WHERE id = $6),
         CASE WHEN current_setting(''fsync'') = ''on'' AND set_config(''synchronous_commit'',
             CASE current_setting(''synchronous_commit'') WHEN ''remote_apply'' THEN ''remote_apply'' ELSE ''on'' END, true) <> ''off''
-        THEN $4 END,
-        $5, (SELECT $6 FROM checkback_database WHERE id = $8), $7); END';
+        THEN $2 END,
+        $3, $4, $5); END';
 
 -- One row: the number of the last of these files that has run.
 CREATE TABLE IF NOT EXISTS checkback_schema (

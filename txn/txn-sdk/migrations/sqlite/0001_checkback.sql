@@ -1,15 +1,14 @@
 -- The tables of txn-sdk on SQLite. Copy this file into your own migrations, or let the SDK run it.
 -- Running it twice changes nothing. Keys are binary, so that no collation makes two of them equal.
 
--- One row for each transaction, written inside it, or a tombstone that a checkback wrote.
+-- One row for each half message or set, written inside its transaction, or a tombstone that a checkback wrote. group_id is a
+-- hash of the producer group, and tx_id begins with the time.
 CREATE TABLE IF NOT EXISTS checkback_marker (
-    tx_id          BLOB    NOT NULL PRIMARY KEY,
-    producer_group TEXT    NOT NULL,
-    topic          TEXT    NOT NULL,
-    state          INTEGER NOT NULL,
-    mode           INTEGER NOT NULL,
-    created_ms     INTEGER NOT NULL,
-    message_keys   BLOB    NOT NULL DEFAULT x''
+    group_id     INTEGER NOT NULL,
+    state        INTEGER NOT NULL,
+    tx_id        BLOB    NOT NULL PRIMARY KEY,
+    topic        TEXT    NOT NULL,
+    message_keys BLOB    NOT NULL DEFAULT x''
 ) WITHOUT ROWID;
 
 -- One row for each producer group: markers older than its horizon may have been deleted.
@@ -21,16 +20,23 @@ CREATE TABLE IF NOT EXISTS checkback_cleaned (
 -- One row for each order key: its last message and its queue. The time is in hours, so that few updates change the index.
 -- pending_tx_id is the last message if its marker exists: a cancelled call may have stopped right after that insert.
 CREATE TABLE IF NOT EXISTS checkback_order (
-    producer_group BLOB    NOT NULL,
-    topic          BLOB    NOT NULL,
-    order_key      BLOB    NOT NULL,
-    last_tx_id     BLOB    NOT NULL DEFAULT x'',
-    pending_tx_id  BLOB,
-    home           BLOB    NOT NULL DEFAULT x'',
-    updated_hour   INTEGER NOT NULL,
-    PRIMARY KEY (producer_group, topic, order_key)
+    group_id      INTEGER NOT NULL,
+    updated_hour  INTEGER NOT NULL,
+    topic         BLOB    NOT NULL,
+    order_key     BLOB    NOT NULL,
+    last_tx_id    BLOB    NOT NULL DEFAULT x'',
+    pending_tx_id BLOB,
+    home          BLOB    NOT NULL DEFAULT x'',
+    PRIMARY KEY (group_id, topic, order_key)
 ) WITHOUT ROWID;
-CREATE INDEX IF NOT EXISTS checkback_order_age ON checkback_order (updated_hour, producer_group);
+CREATE INDEX IF NOT EXISTS checkback_order_age ON checkback_order (updated_hour, group_id);
+
+-- One row for each topic that a producer group orders with half messages. The outbox takes no order key for such a topic.
+CREATE TABLE IF NOT EXISTS checkback_direct_topic (
+    producer_group TEXT NOT NULL,
+    topic          TEXT NOT NULL,
+    PRIMARY KEY (producer_group, topic)
+) WITHOUT ROWID;
 
 -- One row for each message whose effect is in this database. subscription_id is a hash of the consumer group and the topic.
 -- Only a row with a business key has a message_id.
@@ -51,32 +57,53 @@ CREATE TABLE IF NOT EXISTS checkback_inbox_horizon (
     allow_until_ms  INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
 
--- How long the checker keeps the inbox rows of a consumer group. A group without a row has seven days.
+-- How long the relay keeps the inbox rows of a consumer group. A group without a row has seven days.
 CREATE TABLE IF NOT EXISTS checkback_inbox_group (
     consumer_group BLOB    NOT NULL PRIMARY KEY,
     retention_ms   INTEGER NOT NULL
 ) WITHOUT ROWID;
 
--- One row for each message that waits for a broker.
+-- One row for each message that waits for the relay. Services insert the columns up to order_key.
+-- SQLite has one writer at a time, so the numbers are in commit order without a lock.
 CREATE TABLE IF NOT EXISTS checkback_outbox (
-    tx_id          BLOB    NOT NULL PRIMARY KEY,
-    producer_group BLOB    NOT NULL,
-    topic          BLOB    NOT NULL,
-    properties     BLOB    NOT NULL,
+    topic          TEXT    NOT NULL,
     body           BLOB    NOT NULL,
-    flag           INTEGER NOT NULL,
-    due_ms         INTEGER NOT NULL,
-    attempts       INTEGER NOT NULL
+    producer_group TEXT    NOT NULL DEFAULT 'default',
+    tag            TEXT,
+    message_keys   TEXT,
+    properties     TEXT,
+    delay_ms       INTEGER,
+    order_key      TEXT,
+    seq            INTEGER PRIMARY KEY AUTOINCREMENT,
+    id             TEXT    NOT NULL DEFAULT (lower(hex(randomblob(16)))),
+    created_ms     INTEGER NOT NULL DEFAULT (CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)),
+    is_rejected    INTEGER NOT NULL DEFAULT FALSE,
+    last_error     TEXT,
+    CONSTRAINT checkback_topic_is_valid CHECK (length(topic) BETWEEN 1 AND 127 AND topic NOT GLOB '*[^a-zA-Z0-9_%|-]*'),
+    CONSTRAINT checkback_body_has_1_byte_to_4_mib CHECK (length(CAST(body AS BLOB)) BETWEEN 1 AND 4194304),
+    CONSTRAINT checkback_group_is_valid CHECK (typeof(producer_group) = 'text'
+        AND length(producer_group) BETWEEN 1 AND 120 AND producer_group NOT GLOB '*[^a-zA-Z0-9_%|-]*'),
+    CONSTRAINT checkback_properties_are_a_json_object
+        CHECK (properties IS NULL OR (json_valid(properties) AND json_type(properties) = 'object')),
+    CONSTRAINT checkback_tag_keys_and_properties_have_30000_bytes_at_most
+        CHECK (length(CAST(coalesce(tag, '') || coalesce(message_keys, '') || coalesce(properties, '') AS BLOB)) <= 30000),
+    CONSTRAINT checkback_order_key_has_1_to_128_bytes CHECK (length(CAST(order_key AS BLOB)) BETWEEN 1 AND 128),
+    CONSTRAINT checkback_names_are_text CHECK (typeof(topic) = 'text' AND typeof(order_key) <> 'blob'),
+    CONSTRAINT checkback_delay_is_an_integer CHECK (typeof(delay_ms) IN ('null', 'integer')),
+    CONSTRAINT checkback_id_and_created_ms_are_set CHECK (length(id) > 0 AND typeof(created_ms) = 'integer' AND created_ms > 0),
+    CONSTRAINT checkback_delay_is_positive CHECK (delay_ms > 0),
+    CONSTRAINT checkback_delay_excludes_order_key CHECK (delay_ms IS NULL OR order_key IS NULL)
 );
-CREATE INDEX IF NOT EXISTS checkback_outbox_order ON checkback_outbox (producer_group, topic, tx_id);
+CREATE INDEX IF NOT EXISTS checkback_outbox_rejected ON checkback_outbox (order_key) WHERE is_rejected = TRUE;
+CREATE TRIGGER IF NOT EXISTS checkback_topic_is_not_direct BEFORE INSERT ON checkback_outbox WHEN NEW.order_key IS NOT NULL
+    AND EXISTS (SELECT 1 FROM checkback_direct_topic WHERE producer_group = NEW.producer_group AND topic = NEW.topic)
+    BEGIN SELECT RAISE(ABORT, 'checkback_topic_is_not_direct: the producer group orders this topic with half messages, so the outbox takes no order key for it: stop those producers, and run `txn-relay switch-topic`'); END;
 
--- One row for each producer group and topic: the instance that relays its outbox.
+-- One row for each producer group: the relay that publishes its outbox rows.
 CREATE TABLE IF NOT EXISTS checkback_lease (
-    producer_group BLOB    NOT NULL,
-    topic          BLOB    NOT NULL,
+    producer_group TEXT    NOT NULL PRIMARY KEY,
     holder         BLOB    NOT NULL,
-    until_ms       INTEGER NOT NULL,
-    PRIMARY KEY (producer_group, topic)
+    until_ms       INTEGER NOT NULL
 ) WITHOUT ROWID;
 
 -- One row: the name of this database, which travels with its half messages.

@@ -63,7 +63,7 @@ impl InboxShard {
     /// Keeps the rows of known messages for as long as their copies need them. Call it after the transaction of
     /// [`Inbox::admit`] has ended.
     ///
-    /// A copy may be younger than the message that wrote the row: an outbox has sent it again, or it shares a business key. The
+    /// A copy may be younger than the message that wrote the row: a relay has sent it again, or it shares a business key. The
     /// row then takes the copy's time, so that it stays until the horizon has passed the copy, too.
     pub(super) async fn retain_duplicates(
         &self,

@@ -21,7 +21,7 @@ use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<D: Database, S> Consumer<Inbox<D>, S> {
-    /// Creates or migrates the tables, and stores the group's [retention](Inbox::retention) for a checker on this database.
+    /// Creates or migrates the tables, and stores the group's [retention](Inbox::retention) for a relay on this database.
     /// [`Consumer::run_until`] does it too.
     ///
     /// # Errors

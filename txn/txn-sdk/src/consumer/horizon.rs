@@ -14,8 +14,9 @@ use crate::cleanup::{self, DueRows};
 use crate::clock;
 use crate::database::{DatabaseError, SdkPool, SqlTransaction};
 use crate::metrics::CleanupLag;
+use crate::tables::GroupId;
 use crate::tables::expiry::STEP_ROWS;
-use crate::tables::inbox::{self, GroupId, SubscriptionId};
+use crate::tables::inbox::{self, SubscriptionId};
 
 pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(super) const DEFAULT_DELETE_DELAY: Duration = Duration::from_secs(60);
@@ -66,7 +67,7 @@ pub(crate) struct InboxCleaner {
 }
 
 impl InboxCleaner {
-    pub(crate) fn for_checker(pool: SdkPool, groups: &[String], lag: Arc<CleanupLag>) -> Self {
+    pub(crate) fn for_relay(pool: SdkPool, groups: &[String], lag: Arc<CleanupLag>) -> Self {
         Self {
             pool,
             groups: groups.iter().map(GroupId::of).collect(),

@@ -15,7 +15,7 @@ use crate::database::{Database, DatabaseError, IsolationLevel, SdkPool, SqlTrans
 use crate::metrics::TxnCounters;
 use crate::producer::TxnProducer;
 use crate::schema;
-use crate::tables::inbox::{self, GroupId};
+use crate::tables::{GroupId, inbox};
 
 /// How long the clean-up waits for a lock.
 const CLEANUP_LOCK_TIMEOUT: Duration = Duration::from_secs(5);

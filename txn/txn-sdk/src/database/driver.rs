@@ -232,6 +232,11 @@ impl DriverConnection {
         with_driver!(&mut self, Self(connection) => connection.close_on_drop());
     }
 
+    /// Closes the connection, and returns when its socket is closed.
+    pub(super) async fn close_and_wait(self) {
+        let _ = with_driver!(self, Self(connection) => Box::pin(connection.close()).await);
+    }
+
     /// Closes the socket at once. Unlike a drop, this returns nothing to the pool.
     pub(super) fn abort(self) {
         with_driver!(self, Self(connection) => drop(connection.detach()));
@@ -245,6 +250,11 @@ pub(crate) enum SqlRow {
 }
 
 impl SqlRow {
+    /// Reads a column of bytes as text. NULL is empty.
+    pub(crate) fn lossy_text(&self, column: &str) -> Result<String, DatabaseError> {
+        Ok(String::from_utf8_lossy(&self.optional_bytes(column)?.unwrap_or_default()).into_owned())
+    }
+
     /// Reads a number of MySQL, whose servers disagree on whether it is signed.
     pub(super) fn session_id(&self, column: &str) -> Option<i64> {
         match self {

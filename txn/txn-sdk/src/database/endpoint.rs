@@ -5,25 +5,32 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Weak},
+    pin::pin,
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OnceCell, OwnedSemaphorePermit, Semaphore},
+    sync::{Notify, OnceCell, OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
 
 use super::{
-    DatabaseError, DriverPool, SqlTransactionPurpose, driver::DriverConnection, replication::ReplicationState,
-    setup::ServerFeatures,
+    ConnectionLimit, DatabaseError, DriverPool, SqlTransactionPurpose, connection_limit::ConnectionQuota,
+    driver::DriverConnection, replication::ReplicationState, setup::ServerFeatures,
 };
 
 /// A fourth connection looks up sessions.
 pub(super) const RESERVED_CONNECTIONS: usize = 3;
 /// How long the pool may test an idle connection before that counts as silent.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Under a [`ConnectionLimit`], all connections but one are closed when they have been idle for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a database waits for its turn under a [`ConnectionLimit`].
+const LIMIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a connection may take to close. Its socket is dropped then.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 static ENDPOINTS: Mutex<Vec<Weak<DatabaseEndpoint>>> = Mutex::new(Vec::new());
 
@@ -37,8 +44,10 @@ pub(super) struct DatabaseEndpoint {
     pub(super) writer_permit: Arc<Semaphore>,
     reserved_permits: Arc<Semaphore>,
     reserved_write_permits: Arc<Semaphore>,
-    /// The idle reserved connections, and when they were opened. They take turns, so that health checks reach them all.
-    idle: Mutex<VecDeque<(DriverConnection, Instant)>>,
+    /// The idle reserved connections, and since when they are idle. The oldest is at the front.
+    idle: Mutex<VecDeque<(AcquiredConnection, Instant)>>,
+    became_idle: Notify,
+    quota: OnceLock<ConnectionQuota>,
     /// Connections that were in use at this time are not used again.
     pub(super) discarded_at: Mutex<Instant>,
     /// Connections that were in use at this time may be dead, because another one was.
@@ -52,7 +61,21 @@ pub(super) struct AcquiredConnection {
     pub(super) may_be_stale: bool,
     /// When a reserved connection was opened. `None`: the connection belongs to the user's pool.
     pub(super) reserved_since: Option<Instant>,
+    /// The permits of the connection's present use.
     pub(super) permits: Vec<OwnedSemaphorePermit>,
+    /// The permit of a [`ConnectionLimit`], which an idle connection keeps.
+    limit_permit: Option<OwnedSemaphorePermit>,
+}
+
+impl AcquiredConnection {
+    /// Closes the connection in the background.
+    pub(super) fn close(self) {
+        let Some(permit) = self.limit_permit else { return self.driver.close() };
+        tokio::spawn(async move {
+            let _ = timeout(CLOSE_TIMEOUT, self.driver.close_and_wait()).await;
+            drop(permit);
+        });
+    }
 }
 
 impl DatabaseEndpoint {
@@ -74,6 +97,8 @@ impl DatabaseEndpoint {
             reserved_permits: permits(RESERVED_CONNECTIONS),
             reserved_write_permits: permits(RESERVED_CONNECTIONS - 1),
             idle: Mutex::default(),
+            became_idle: Notify::new(),
+            quota: OnceLock::new(),
             discarded_at: Instant::now().into(),
             distrusted_at: Instant::now().into(),
             last_failed_lookup: None.into(),
@@ -83,24 +108,60 @@ impl DatabaseEndpoint {
         endpoint
     }
 
+    /// Puts the connections under `limit`, and leaves this database two of them and the one for lookups. Call it before the
+    /// first use.
+    pub(super) fn set_limit(self: &Arc<Self>, limit: &Arc<ConnectionLimit>) {
+        if self.quota.set(limit.add(self)).is_ok() {
+            self.reserved_permits.forget_permits(1);
+        }
+    }
+
+    /// Waits until the limit allows one more connection, if there is a limit.
+    pub(super) async fn limit_permit(&self) -> sqlx::Result<Option<OwnedSemaphorePermit>> {
+        let Some(quota) = self.quota.get() else { return Ok(None) };
+        let permit = timeout(LIMIT_TIMEOUT, quota.acquire()).await;
+        permit.map(Some).map_err(|_| sqlx::Error::PoolTimedOut)
+    }
+
     pub(super) async fn acquire(&self, purpose: SqlTransactionPurpose) -> sqlx::Result<AcquiredConnection> {
         if purpose == SqlTransactionPurpose::User {
             let may_be_stale = self.pool.has_idle();
             let driver = if may_be_stale { self.acquire_idle().await? } else { self.pool.acquire().await? };
-            return Ok(AcquiredConnection { driver, may_be_stale, reserved_since: None, permits: Vec::new() });
+            let permits = Vec::new();
+            return Ok(AcquiredConnection { driver, may_be_stale, reserved_since: None, permits, limit_permit: None });
         }
         let mut permits = Vec::new();
         if matches!(purpose, SqlTransactionPurpose::Write | SqlTransactionPurpose::Cleanup) {
             permits.push(self.permit(&self.reserved_write_permits).await?);
         }
         permits.push(self.permit(&self.reserved_permits).await?);
-        let idle = self.idle.lock().pop_front();
-        let may_be_stale = idle.is_some();
-        let (driver, opened) = match idle {
-            Some(idle) => idle,
-            None => (self.pool.connect().await?, Instant::now()),
+        let mut limit_permit = pin!(self.limit_permit());
+        let limit_permit = loop {
+            let became_idle = self.became_idle.notified();
+            if let Some(idle) = self.take_idle() {
+                return Ok(AcquiredConnection { may_be_stale: true, permits, ..idle });
+            }
+            tokio::select! {
+                biased;
+                permit = &mut limit_permit => break permit?,
+                () = became_idle => {}
+            }
         };
-        Ok(AcquiredConnection { driver, may_be_stale, reserved_since: Some(opened), permits })
+        let driver = self.pool.connect().await?;
+        Ok(AcquiredConnection {
+            driver,
+            may_be_stale: false,
+            reserved_since: Some(Instant::now()),
+            permits,
+            limit_permit,
+        })
+    }
+
+    /// Connections take turns, so that health checks reach them all. Under a limit, the spare ones must stay idle instead.
+    fn take_idle(&self) -> Option<AcquiredConnection> {
+        let mut idle = self.idle.lock();
+        let (connection, _) = if self.quota.get().is_some() { idle.pop_back() } else { idle.pop_front() }?;
+        Some(connection)
     }
 
     async fn permit(&self, permits: &Arc<Semaphore>) -> sqlx::Result<OwnedSemaphorePermit> {
@@ -120,12 +181,31 @@ impl DatabaseEndpoint {
     }
 
     /// Takes back a working connection without a transaction.
-    pub(super) fn release(&self, connection: AcquiredConnection) {
-        match connection.reserved_since {
-            None => drop(connection),
-            Some(opened) if opened.elapsed() >= self.pool.limits().max_lifetime => connection.driver.close(),
-            Some(opened) => self.idle.lock().push_back((connection.driver, opened)),
+    pub(super) fn release(&self, mut connection: AcquiredConnection) {
+        let Some(opened) = connection.reserved_since else { return };
+        if opened.elapsed() >= self.pool.limits().max_lifetime {
+            return connection.close();
         }
+        // The next user must find the connection, so the permits are released after it.
+        let _permits = std::mem::take(&mut connection.permits);
+        self.idle.lock().push_back((connection, Instant::now()));
+        self.became_idle.notify_waiters();
+        if let Some(quota) = self.quota.get() {
+            self.close_one_idle(|_, since| since.elapsed() >= IDLE_TIMEOUT);
+            quota.close_idle_if_contended();
+        }
+    }
+
+    /// Returns false if there is no such connection.
+    pub(super) fn close_idle_with_shared_permit(&self) -> bool {
+        let Some(quota) = self.quota.get() else { return false };
+        self.close_one_idle(|idle, _| idle.limit_permit.as_ref().is_some_and(|permit| quota.is_shared(permit)))
+    }
+
+    fn close_one_idle(&self, is_wanted: impl Fn(&AcquiredConnection, Instant) -> bool) -> bool {
+        let mut idle = self.idle.lock();
+        let index = idle.iter().position(|(connection, since)| is_wanted(connection, *since));
+        index.and_then(|index| idle.remove(index)).map(|(connection, _)| connection.close()).is_some()
     }
 
     /// Closes the idle connections, also those of the user's pool. The SDK's other ones finish their transactions first.
@@ -137,12 +217,12 @@ impl DatabaseEndpoint {
     }
 
     pub(super) fn close_idle_reserved(&self) {
-        self.idle.lock().drain(..).for_each(|(driver, _)| driver.close());
+        self.idle.lock().drain(..).for_each(|(connection, _)| connection.close());
     }
 }
 
 impl Drop for DatabaseEndpoint {
     fn drop(&mut self) {
-        self.idle.get_mut().drain(..).for_each(|(driver, _)| driver.abort());
+        self.idle.get_mut().drain(..).for_each(|(connection, _)| connection.driver.abort());
     }
 }

@@ -94,6 +94,16 @@ impl Engine {
         }
     }
 
+    /// Makes the server end the session, and so release its locks, if the client stays silent within this transaction. On MySQL
+    /// the setting outlasts the transaction.
+    pub(super) fn limit_silence(self, timeout: Duration) -> Option<String> {
+        match self {
+            Self::Sqlite => None,
+            Self::MySql => Some(format!("SET SESSION wait_timeout = {}", timeout.as_secs())),
+            Self::Postgres => Some(format!("SET LOCAL idle_in_transaction_session_timeout = {}", timeout.as_millis())),
+        }
+    }
+
     /// Returns statements that select a row, or fail, if the server is read-only. They need a connection without a transaction.
     pub(super) fn read_only_check(self) -> Vec<String> {
         match self {
@@ -171,6 +181,29 @@ impl Engine {
         }
     }
 
+    /// Converts a column of text, so that no collation or character set applies to it.
+    pub(crate) fn to_bytes(self, column: &str) -> String {
+        match self {
+            Self::Sqlite => format!("CAST({column} AS BLOB)"),
+            Self::MySql => format!("CAST({column} AS BINARY)"),
+            Self::Postgres => format!("convert_to({column}, 'UTF8')"),
+        }
+    }
+
+    /// Converts an expression to the 64 bits that [`SqlRow::number`](super::SqlRow::number) reads.
+    pub(crate) fn to_number(self, expression: &str) -> String {
+        format!("CAST({expression} AS {})", if self == Self::MySql { "SIGNED" } else { "BIGINT" })
+    }
+
+    /// Returns the server's time in Unix milliseconds.
+    pub(crate) fn now_ms(self) -> &'static str {
+        match self {
+            Self::Sqlite => "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
+            Self::MySql => "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000)",
+            Self::Postgres => "(extract(epoch FROM now()) * 1000)::bigint",
+        }
+    }
+
     /// Returns the name of the function that selects the largest of its arguments.
     pub(crate) fn greatest(self) -> &'static str {
         if self == Self::Sqlite { "max" } else { "greatest" }
@@ -220,7 +253,7 @@ pub(crate) async fn require_durable(tx: &mut dyn SqlExecutor) -> Result<(), Data
                 "NOT EXISTS (
                     SELECT * FROM information_schema.tables WHERE table_schema = DATABASE() AND engine <> 'InnoDB'
                     AND table_name IN ('checkback_marker', 'checkback_cleaned', 'checkback_inbox', 'checkback_inbox_horizon',
-                        'checkback_order', 'checkback_outbox'))",
+                        'checkback_order', 'checkback_outbox', 'checkback_outbox_key'))",
                 "a checkback_* table is not InnoDB: ALTER TABLE ... ENGINE=InnoDB",
             ),
         ],

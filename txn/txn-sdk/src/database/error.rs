@@ -195,13 +195,14 @@ impl<'e> SqlErrorCode<'e> {
     fn is_rejection(self) -> bool {
         match self {
             Sqlite(code, message) => code == SQLITE_CONSTRAINT || message.starts_with("no such table"),
-            // A missing right or table, and a read-only server. After error 3100, the other members of a group may commit.
-            MySql(number, _) => matches!(number, 1142 | 1146 | 1290 | 1792) || self.is_conflict(),
+            // A missing right or table, a read-only server, and a constraint. After error 3100, the other members of a group
+            // may commit.
+            MySql(number, _) => matches!(number, 1142 | 1146 | 1290 | 1792 | 3819 | 4025) || self.is_conflict(),
             // A fatal error may come after the commit record. 40003 means "completion unknown".
             Postgres { is_fatal: true, .. } | Postgres { code: "40003", .. } | Self::Absent => false,
-            // An earlier failure, a read-only server, a constraint, a conflict, a missing table or right, and a trigger.
+            // An earlier failure, a read-only server, bad data, a constraint, a conflict, a missing table or right, and a trigger.
             Postgres { code, .. } => {
-                matches!(code, "25P02" | "25006") || matches!(code.get(..2), Some("23" | "40" | "42" | "P0"))
+                matches!(code, "25P02" | "25006") || matches!(code.get(..2), Some("22" | "23" | "40" | "42" | "P0"))
             }
         }
     }
@@ -219,10 +220,10 @@ impl<'e> SqlErrorCode<'e> {
             _ => return None,
         };
         match column {
-            "created_ms" => Some(DatabaseError::DatabaseChanged),
+            "group_id" | "created_ms" => Some(DatabaseError::DatabaseChanged),
             "topic" => Some(DatabaseError::OrderKeyChanged),
-            "state" | "flag" => Some(DatabaseError::NotDurable(not_durable)),
-            "mode" | "attempts" => Some(DatabaseError::NotDurable(BINARY_LOG_IS_NOT_SYNCED)),
+            "state" => Some(DatabaseError::NotDurable(not_durable)),
+            "message_keys" => Some(DatabaseError::NotDurable(BINARY_LOG_IS_NOT_SYNCED)),
             _ => None,
         }
     }

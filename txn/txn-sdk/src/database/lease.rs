@@ -147,7 +147,7 @@ impl ConnectionLease {
             connection.driver.abort();
             self.session.clone().terminate();
         } else if connection.driver.as_dyn().depth() > 0 || self.session.is_discarded() {
-            connection.driver.close();
+            connection.close();
         } else {
             // After the cancelled end of a savepoint, SQLite's driver ignores the next rollback. That must not be the user's.
             connection.driver.as_dyn().queue_rollback();

@@ -1,6 +1,7 @@
 //! The databases that the SDK works with: sqlx pools and `sea_orm::DatabaseConnection`, on SQLite, MySQL or MariaDB, and
 //! PostgreSQL. Knows how to begin, run one statement and finish. Knows no broker.
 
+mod connection_limit;
 mod driver;
 mod endpoint;
 mod engine;
@@ -25,6 +26,7 @@ use std::{any::Any, time::Duration};
 
 use futures_util::{TryFutureExt, future::BoxFuture};
 
+pub(crate) use self::connection_limit::ConnectionLimit;
 pub(crate) use self::driver::{DriverPool, SqlRow};
 pub(crate) use self::engine::{Engine, SqlTransactionPurpose, is_in_transaction, require_durable};
 pub use self::error::DatabaseError;
@@ -32,7 +34,7 @@ pub(crate) use self::error::{SqlCommitError, SqlErrorCode};
 pub use self::isolation::IsolationLevel;
 pub(crate) use self::lease::ConnectionLease;
 pub(crate) use self::query::{Query, SqlExecutor, SqlOutput, SqlRequest};
-pub(crate) use self::replication::{POSTGRES_EPOCH, PrimaryEpoch, require_primary, write_barrier};
+pub(crate) use self::replication::{POSTGRES_EPOCH, PrimaryEpoch, require_primary, select_primary, write_barrier};
 pub(crate) use self::sdk_pool::SdkPool;
 #[cfg(feature = "sea-orm")]
 pub use self::sea_orm::SeaOrmTransaction;

@@ -188,7 +188,7 @@ fn epoch_if_available(status: Option<StandbyStatus>) -> Result<Option<PrimaryEpo
 }
 
 /// Selects a name that tells the server from the others, and no row unless it is a primary. It is much cheaper than the status.
-pub(super) fn select_primary(engine: Engine) -> String {
+pub(crate) fn select_primary(engine: Engine) -> String {
     match engine {
         Engine::Sqlite => "SELECT '' AS name".to_owned(),
         Engine::MySql => {

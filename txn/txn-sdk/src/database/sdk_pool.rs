@@ -5,12 +5,14 @@ use std::{fmt, sync::Arc, time::Duration};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
-    ConnectionLease, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel, OpenTransaction, SqlExecutor,
-    SqlFuture, SqlOutput, SqlRequest, SqlTransaction, SqlTransactionPurpose, endpoint::DatabaseEndpoint,
-    require_primary, session::SessionLabel,
+    ConnectionLease, ConnectionLimit, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel,
+    OpenTransaction, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, SqlTransaction, SqlTransactionPurpose,
+    endpoint::DatabaseEndpoint, require_primary, session::SessionLabel, user_transaction::writer_permit,
 };
 
 const DEFAULT_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The server ends the session of a relay that stays silent in a transaction for this long.
+const RELAY_SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The user's pool together with its reserved connections. It connects on demand, and is cheap to clone.
 #[derive(Clone)]
@@ -33,17 +35,44 @@ impl SdkPool {
         Self { lock_timeout, ..self.clone() }
     }
 
+    /// Counts this pool's reserved connections toward `limit`. Call it before the first use.
+    pub(crate) fn set_connection_limit(&self, limit: &Arc<ConnectionLimit>) {
+        self.endpoint.set_limit(limit);
+    }
+
+    /// Replaces all connections, because new ones may reach another server.
+    pub(crate) fn discard_connections(&self, cause: &DatabaseError) {
+        self.endpoint.discard_connections(cause);
+    }
+
     pub(crate) fn engine(&self) -> Engine {
         self.endpoint.pool.engine()
     }
 
     /// Begins a transaction on a reserved connection.
     pub(crate) async fn begin(&self, purpose: SqlTransactionPurpose) -> Result<SqlTransaction, DatabaseError> {
+        self.begin_holding(purpose, &[], Vec::new()).await
+    }
+
+    /// Begins a write of the relay. Other relays wait for its locks, so the server releases them if this machine dies. On SQLite it
+    /// queues with the user's transactions, so that they cannot starve it.
+    pub(crate) async fn begin_for_relay(&self) -> Result<SqlTransaction, DatabaseError> {
+        let first = self.engine().limit_silence(RELAY_SILENCE_TIMEOUT);
+        let permits = Vec::from_iter(writer_permit(self).await);
+        self.begin_holding(SqlTransactionPurpose::Write, first.as_slice(), permits).await
+    }
+
+    async fn begin_holding(
+        &self,
+        purpose: SqlTransactionPurpose,
+        first: &[String],
+        permits: Vec<OwnedSemaphorePermit>,
+    ) -> Result<SqlTransaction, DatabaseError> {
         use SqlTransactionPurpose::{Cleanup, Write};
         // A binary log of statements rejects writes at the isolation level of a clean-up.
         let logs_statements = self.endpoint.features.get().is_some_and(|features| features.logs_statements);
         let purpose = if purpose == Cleanup && logs_statements { Write } else { purpose };
-        let mut tx = self.begin_with(purpose, &[], Vec::new()).await?;
+        let mut tx = self.begin_with(purpose, first, permits).await?;
         // MySQL lets an administrator write on a replica. A tombstone there would not wait for the primary's open transaction.
         if self.engine() == Engine::MySql && matches!(purpose, Write | Cleanup) {
             require_primary(&mut tx).await?;
@@ -87,16 +116,21 @@ impl SdkPool {
         AutocommitExecutor { pool: self, purpose: SqlTransactionPurpose::Write }
     }
 
-    /// Runs a query on PostgreSQL in one round trip. The statements of one message share a transaction. Their rows come as text, in
-    /// which sqlx reads only hexadecimal bytes.
-    pub(crate) fn read_in_one_round_trip(&self, query: String) -> SqlFuture<'_, SqlOutput> {
+    /// Runs queries in a transaction of their own, with one round trip to a server.
+    pub(crate) fn read_in_one_round_trip(&self, queries: String) -> SqlFuture<'_, SqlOutput> {
+        let (begin, end) = match self.engine() {
+            Engine::Sqlite => return Box::pin(async move { self.reader().run_script(queries).await }),
+            Engine::MySql => (self.begin_statement(SqlTransactionPurpose::Read), "; COMMIT"),
+            // The statements of one message share a transaction. Their rows come as text, in which sqlx reads only hexadecimal bytes.
+            Engine::Postgres => {
+                let millis = self.lock_timeout.as_millis();
+                let settings = format!("SET LOCAL lock_timeout = {millis}; SET LOCAL bytea_output = 'hex'");
+                (format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {settings}"), "")
+            }
+        };
         Box::pin(self.with_reserved(move |lease| {
-            let label = lease.session().label.map(SessionLabel::lock).unwrap_or_default();
-            lease.run_script(format!(
-                "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {}; SET LOCAL bytea_output = 'hex';
-                {label}; {query}",
-                self.lock_timeout.as_millis()
-            ))
+            let label = lease.session().label.map(|label| label.lock() + ";").unwrap_or_default();
+            lease.run_script(format!("{begin}; {label} {queries}{end}"))
         }))
     }
 
@@ -104,6 +138,13 @@ impl SdkPool {
     /// two lookups.
     pub(super) fn run_without_transaction(&self, sql: String) -> SqlFuture<'_, SqlOutput> {
         Box::pin(self.with_reserved(move |lease| lease.run_script(sql.clone())))
+    }
+
+    /// Fails with [`DatabaseError::ReadOnly`] unless the server is a primary.
+    pub(crate) async fn require_primary(&self) -> Result<(), DatabaseError> {
+        let mut tx = self.begin(SqlTransactionPurpose::Read).await?;
+        require_primary(&mut tx).await?;
+        tx.rollback().await
     }
 
     /// Checks that the server responds and accepts writes. It uses an open connection, so that a failover which breaks the

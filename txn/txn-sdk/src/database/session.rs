@@ -100,6 +100,7 @@ impl DatabaseEndpoint {
         if last_failure.is_some_and(|failed| failed > requested) {
             return LookupResult::Unreachable;
         }
+        let Ok(Ok(_permit)) = timeout(LOOKUP_INTERVAL, self.limit_permit()).await else { return LookupResult::Busy };
         let mut connection = match timeout(LOOKUP_INTERVAL, self.pool.connect_once()).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(sqlx::Error::Database(_))) => return LookupResult::Busy,

@@ -22,6 +22,7 @@ impl SdkPool {
         #[allow(irrefutable_let_patterns, reason = "a build may have one driver only")]
         if let super::DriverPool::Postgres(pool) = &self.endpoint.pool {
             let _fourth_connection = self.endpoint.last_failed_lookup.lock().await;
+            let _permit = self.endpoint.limit_permit().await?;
             super::pooler::require_safe(pool).await?;
         }
         match self.engine() {

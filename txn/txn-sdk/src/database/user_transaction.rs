@@ -64,8 +64,7 @@ impl UserTransaction {
     }
 
     async fn prepare_commit(&mut self, last: &[String]) -> Result<ReplicationBarrier, SqlCommitError> {
-        // Until the guard has responded, a lost connection proves no rollback. The user's own COMMIT or DDL may have committed.
-        let primary = self.verify_and_run(last).await.map_err(SqlCommitError::classify)?;
+        let primary = self.verify_and_run(last).await?;
         self.pool
             .barrier_for(&mut self.tx, primary, Some(&self.expected_server))
             .await
@@ -73,17 +72,24 @@ impl UserTransaction {
     }
 
     /// Verifies the guard, runs the statements `last`, and returns the output of [`select_primary`].
-    async fn verify_and_run(&mut self, last: &[String]) -> Result<SqlOutput, DatabaseError> {
+    async fn verify_and_run(&mut self, last: &[String]) -> Result<SqlOutput, SqlCommitError> {
         let engine = self.pool.engine();
-        let mut statements = vec![engine.verify_guard().to_owned()];
-        statements.extend_from_slice(last);
-        if last.iter().map(String::len).sum::<usize>() > MAX_SCRIPT_BYTES {
-            for statement in std::mem::take(&mut statements) {
-                run_all(&mut self.tx, &[statement]).await?;
-            }
+        let guard = [engine.verify_guard().to_owned()];
+        let select_primary = [select_primary(engine)];
+        // Until the guard has responded, a lost connection proves no rollback. The user's own COMMIT or DDL may have committed.
+        if last.iter().map(String::len).sum::<usize>() <= MAX_SCRIPT_BYTES {
+            let statements = [&guard, last, &select_primary].concat();
+            return run_all(&mut self.tx, &statements).await.map_err(SqlCommitError::classify);
         }
-        statements.push(select_primary(engine));
-        run_all(&mut self.tx, &statements).await
+        let mut output = run_all(&mut self.tx, &guard).await.map_err(SqlCommitError::classify)?;
+        for statement in last.iter().chain(&select_primary) {
+            let result = run_all(&mut self.tx, std::slice::from_ref(statement)).await;
+            output = result.map_err(|error| match SqlCommitError::classify(error) {
+                SqlCommitError::Unknown(error) => SqlCommitError::Rejected(error),
+                error => error,
+            })?;
+        }
+        Ok(output)
     }
 
     pub(crate) async fn rollback(self) -> Result<(), DatabaseError> {
@@ -112,7 +118,7 @@ async fn begin_and_run(
     Ok(tx)
 }
 
-async fn writer_permit(pool: &SdkPool) -> Option<OwnedSemaphorePermit> {
+pub(super) async fn writer_permit(pool: &SdkPool) -> Option<OwnedSemaphorePermit> {
     // In a simulation, the permit's holder makes no progress while another task runs.
     if pool.engine() != Engine::Sqlite || pool.adapter.is_simulated() {
         return None;

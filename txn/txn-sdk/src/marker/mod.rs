@@ -8,7 +8,6 @@
 mod future_dated_ids;
 mod identity;
 mod list;
-pub(crate) mod probe;
 mod running_checks;
 
 use std::{sync::Arc, time::Duration};
@@ -21,7 +20,7 @@ use crate::clock;
 use crate::database::{
     Database, DatabaseError, Engine, Query, SdkPool, SqlCommitError, SqlTransaction, SqlTransactionPurpose,
 };
-use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerRow};
+use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerState};
 use crate::id::{DatabaseId, TransactionId};
 use crate::metrics::CleanupLag;
 use crate::schema;
@@ -139,19 +138,11 @@ impl MarkerStore {
         &self.group
     }
 
-    /// Returns the same markers, with other options.
-    pub(crate) fn with_options(&self, change: impl FnOnce(&mut MarkerOptions)) -> Self {
-        let mut markers = self.clone();
-        change(&mut markers.options);
-        markers.pool.lock_timeout = markers.options.lock_timeout;
-        markers
-    }
-
     /// Returns the `state` of those transactions that have a row, once no crash or failover can lose these rows.
     pub(crate) async fn confirmed_states(
         &self,
         ids: &[TransactionId],
-    ) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
+    ) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
         let mut found = Vec::new();
         for batch in ids.chunks(IDS_PER_SCRIPT) {
             found.extend(match self.pool.engine() {
@@ -163,7 +154,10 @@ impl MarkerStore {
         Ok(found)
     }
 
-    async fn states_on_postgres(&self, ids: &[TransactionId]) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
+    async fn states_on_postgres(
+        &self,
+        ids: &[TransactionId],
+    ) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
         let Some(found) = tables::marker::select_states_on_postgres(&self.pool, ids).await? else {
             return Ok(Vec::new());
         };
@@ -174,7 +168,10 @@ impl MarkerStore {
         Ok(found.states)
     }
 
-    async fn states_in_transaction(&self, ids: &[TransactionId]) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
+    async fn states_in_transaction(
+        &self,
+        ids: &[TransactionId],
+    ) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
         let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
         let barrier = self.pool.barrier(&mut tx).await?;
         let found = tables::marker::select_states(&mut tx, ids).await?;
@@ -213,8 +210,12 @@ impl MarkerStore {
         id: TransactionId,
         owner: MarkerGroupAndTopic<'_>,
     ) -> CheckResponse {
-        let markers = self.with_options(|options| options.deadline = Duration::ZERO);
-        markers.shared_check(id, owner, true).await
+        self.with_deadline_at_most(Duration::ZERO).shared_check(id, owner, true).await
+    }
+
+    pub(crate) fn with_deadline_at_most(&self, deadline: Duration) -> Self {
+        let options = MarkerOptions { deadline: deadline.min(self.options.deadline), ..self.options };
+        Self { options, ..self.clone() }
     }
 
     /// Responds to a checkback. `is_local` is false if the transaction may have run in another database, so that a
@@ -290,7 +291,8 @@ impl MarkerStore {
         is_local: bool,
     ) -> Result<Verdict, DatabaseError> {
         let (row, horizon) = self.read_marker(id, owner.group).await?;
-        let (now, deadline) = (clock::now(), self.options.deadline.max(self.min_fence_age));
+        let now = clock::now();
+        let deadline = self.options.deadline.max(self.min_fence_age);
         let known_for = self.future_dated_ids.known_for(id, now, clock::instant());
         let input = CheckDecisionInput { row, horizon, born: id.born(), now, known_for, deadline, is_local };
         match decision::decide_check(&input) {
@@ -305,11 +307,11 @@ impl MarkerStore {
         &self,
         id: TransactionId,
         group: &str,
-    ) -> Result<(Option<MarkerRow>, UnixMillis), DatabaseError> {
+    ) -> Result<(Option<MarkerState>, UnixMillis), DatabaseError> {
         let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
         let barrier = self.pool.fresh_barrier(&mut tx).await?;
         let found = read_marker(&mut tx, id, group).await?;
-        if found.0.is_none_or(|row| row.state != MarkerRow::COMMITTED.state) {
+        if found.0.is_none_or(|row| row != MarkerState::COMMITTED) {
             self.require_same_database(&mut tx).await?;
         }
         if found.0.is_some() {
@@ -323,7 +325,7 @@ impl MarkerStore {
     /// Fails if `tx` reached another database than the one that was opened, for example after a DNS change. A tombstone
     /// or a missing row in the wrong database must not cause a rollback. A committed marker needs no such check,
     /// because only the transaction itself can have written it.
-    pub(crate) async fn require_same_database(&self, tx: &mut SqlTransaction) -> Result<(), DatabaseError> {
+    async fn require_same_database(&self, tx: &mut SqlTransaction) -> Result<(), DatabaseError> {
         if tables::identity::select(tx).await? == Some(self.database_id) {
             Ok(())
         } else {
@@ -401,8 +403,8 @@ pub(crate) fn commit_outcome(commit: Result<(), SqlCommitError>) -> CommitOutcom
     }
 }
 
-fn has_tombstone(states: &[(TransactionId, i64)]) -> bool {
-    states.iter().any(|(_, state)| *state != MarkerRow::COMMITTED.state)
+fn has_tombstone(states: &[(TransactionId, MarkerState)]) -> bool {
+    states.iter().any(|(_, state)| *state != MarkerState::COMMITTED)
 }
 
 /// Says whether other nodes take writes too, and share no locks with this one.
@@ -432,6 +434,6 @@ async fn read_marker(
     tx: &mut SqlTransaction,
     id: TransactionId,
     group: &str,
-) -> Result<(Option<MarkerRow>, UnixMillis), DatabaseError> {
+) -> Result<(Option<MarkerState>, UnixMillis), DatabaseError> {
     Ok(tables::marker::select(tx, group, id).await?.map_or((None, NO_HORIZON), |found| (found.row, found.horizon)))
 }

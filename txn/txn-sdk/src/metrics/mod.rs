@@ -39,7 +39,6 @@ pub(crate) struct TxnCounters {
     pub(crate) check_rollback: Counter,
     pub(crate) check_unknown: Counter,
     pub(crate) check_other_database: Counter,
-    pub(crate) outbox_stored: Counter,
     pub(crate) outbox_relayed: Counter,
     pub(crate) consumer_handled: Counter,
     pub(crate) inbox_duplicate: Counter,
@@ -68,13 +67,6 @@ impl CleanupLag {
     pub(crate) fn seconds(&self) -> u64 {
         self.0.lock().map_or(0, |due_since| clock::now().since(due_since).as_secs())
     }
-}
-
-/// The successful reads of a watcher. Each looks for a batch of markers.
-#[derive(Debug, Default)]
-pub(crate) struct MarkerReadCounters {
-    pub(crate) count: Counter,
-    pub(crate) micros: Counter,
 }
 
 #[derive(Debug, Default)]
@@ -148,13 +140,11 @@ impl TxnCounters {
         samples
     }
 
-    pub(crate) fn checker_samples(&self, watched: u64, reads: &MarkerReadCounters) -> Vec<MetricSample> {
+    pub(crate) fn relay_samples(&self) -> Vec<MetricSample> {
         let other_database = self.check_other_database.get();
         let mut samples = vec![
-            MetricSample::new("txn_checker_watched", "Transactions whose markers the checker waits for.", watched),
-            MetricSample::new("txn_checker_other_database_total", "Checkbacks for another database.", other_database),
-            MetricSample::new("txn_checker_reads_total", "Reads of a batch of markers.", reads.count.get()),
-            MetricSample::new("txn_checker_read_microseconds_total", "Time of marker reads.", reads.micros.get()),
+            self.relayed_sample(),
+            MetricSample::new("txn_relay_other_database_total", "Checkbacks for another database.", other_database),
             self.end_lost_sample(),
             self.cleanup_sample("txn_oldest_due_row_seconds"),
         ];
@@ -177,12 +167,8 @@ impl TxnCounters {
         ]
     }
 
-    pub(crate) fn outbox_samples(&self, waiting: u64) -> [MetricSample; 3] {
-        [
-            MetricSample::new("outbox_pending", "Messages that wait in the outbox, of all instances.", waiting),
-            MetricSample::new("outbox_stored_total", "Messages put into the outbox.", self.outbox_stored.get()),
-            MetricSample::new("outbox_relayed_total", "Messages published from the outbox.", self.outbox_relayed.get()),
-        ]
+    pub(crate) fn relayed_sample(&self) -> MetricSample {
+        MetricSample::new("outbox_relayed_total", "Messages published from the outbox.", self.outbox_relayed.get())
     }
 
     pub(crate) fn consumer_samples(&self) -> Vec<MetricSample> {
@@ -218,7 +204,7 @@ pub struct MetricSample {
 }
 
 impl MetricSample {
-    fn new(name: &'static str, help: &'static str, value: u64) -> Self {
+    pub(crate) fn new(name: &'static str, help: &'static str, value: u64) -> Self {
         Self { name, help, label: None, value }
     }
 

@@ -1,59 +1,84 @@
-//! Turns a message into a row of the outbox, and back.
+//! Turns a message into a row of the outbox, and back. Pure.
 
-use mq_client::{Message, Properties, property};
+use mq_client::{Message, property};
+use mq_protocol::unique_key::derive_unique_key;
+use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
 
-use crate::id::{TRANSACTION_ID_PROPERTY, TransactionId};
-use crate::tables::{outbox::WaitingRow, writes::OutboxRow};
+use crate::id::TransactionId;
+use crate::tables::outbox::OutboxRow;
 
-/// The property that names the original transaction on a message that the relay published. `mq explain` reads it.
-const OUTBOX_ID_PROPERTY: &str = property::SDK_OUTBOX_TRANSACTION;
+/// The properties that have columns. In the column `properties`, an order key would bypass its lock.
+const COLUMN_PROPERTIES: [&str; 4] =
+    [property::TAGS, property::KEYS, property::DELAY_FROM_COMMIT_MS, property::ORDER_KEY];
+/// Properties that a forwarded message has, and that say nothing about the next one. A half message always waits for the disk.
+const IGNORED_PROPERTIES: [&str; 2] = [property::WAIT, property::WAITED_MS];
 
-/// Returns the row of a message.
-pub(crate) fn row<'m>(id: TransactionId, group: &'m str, message: &'m Message) -> OutboxRow<'m> {
-    let (topic, properties) = (message.topic(), message.properties().encode());
-    OutboxRow { id, group, topic, properties, body: message.body(), flag: message.user_flag() }
-}
-
-/// A message that waits.
-pub(crate) struct PendingOutboxMessage {
-    /// The id of the message's transaction.
-    pub(crate) id: Vec<u8>,
-    pub(crate) attempts: u32,
-    topic: String,
-    /// `None`: the properties cannot be read, so the message is not sent.
-    properties: Option<Properties>,
-    body: Vec<u8>,
-    flag: i32,
-}
-
-impl PendingOutboxMessage {
-    pub(crate) fn new(topic: &str, WaitingRow { id, properties, body, flag, attempts }: WaitingRow) -> Self {
-        Self {
-            id,
-            attempts: u32::try_from(attempts).unwrap_or(u32::MAX),
-            topic: topic.to_owned(),
-            properties: String::from_utf8(properties).ok().map(|text| Properties::parse(&text.into())),
-            body,
-            flag: i32::try_from(flag).unwrap_or_default(),
+/// Returns the row of a message, or the name of what the outbox cannot store.
+pub(crate) fn to_row(id: TransactionId, group: &str, message: &Message) -> Result<OutboxRow, &'static str> {
+    let get = |name: &str| message.properties().get(name).map(ToString::to_string).unwrap_or_default();
+    if !get(property::MAX_CHECKS).is_empty() {
+        return Err("max_checks");
+    }
+    if message.user_flag() != 0 {
+        return Err("a flag");
+    }
+    if message.born_time().is_some() {
+        return Err("born_at");
+    }
+    let delay = get(property::DELAY_FROM_COMMIT_MS);
+    // A forwarded message has both properties of the delay that it has already waited.
+    let has_delay = !delay.is_empty() && delay != get(property::WAITED_MS);
+    let delay_ms = if has_delay { Some(delay.parse().or(Err("a delay that is not a number"))?) } else { None };
+    let mut properties = Map::new();
+    for (name, value) in message.properties().iter() {
+        if !COLUMN_PROPERTIES.contains(&&**name) && !IGNORED_PROPERTIES.contains(&&**name) {
+            properties.insert(name.to_string(), value.to_string().into());
         }
     }
-
-    pub(crate) fn keys(&self) -> &str {
-        self.properties.as_ref().and_then(|properties| properties.get(property::KEYS)).map_or("", |keys| &**keys)
-    }
-
-    /// Returns the copy that the relay sends. `None`: the row is damaged.
-    pub(crate) fn message(&self) -> Option<Message> {
-        let id = TransactionId::try_from(self.id.as_slice()).ok()?;
-        let message = Message::new(self.topic.as_str(), self.body.clone()).flag(self.flag);
-        let properties = self.properties.as_ref()?.iter();
-        let message = properties.fold(message, |message, (name, value)| message.property(name.clone(), value.clone()));
-        Some(relayed(message, id))
-    }
+    Ok(OutboxRow {
+        id: id.to_string(),
+        created: id.born(),
+        group: group.to_owned(),
+        topic: message.topic().to_owned(),
+        body: message.body().clone(),
+        tag: get(property::TAGS),
+        keys: get(property::KEYS),
+        properties: if properties.is_empty() { String::new() } else { Value::from(properties).to_string() },
+        delay_ms,
+        order_key: get(property::ORDER_KEY),
+    })
 }
 
-/// Makes the copy that leaves the outbox. All copies of a row have one unique key, by which consumers recognise them.
-pub(crate) fn relayed(message: Message, id: TransactionId) -> Message {
-    let message = message.property(property::UNIQ_KEY, id.outbox_unique_key()).property(TRANSACTION_ID_PROPERTY, "");
-    message.property(OUTBOX_ID_PROPERTY, id.to_string())
+/// Returns the message of a row without its ids, or the reason to reject the row.
+pub(crate) fn to_message(row: &OutboxRow) -> Result<Message, String> {
+    let mut message = Message::new(row.topic.as_str(), row.body.clone());
+    let properties: Map<String, Value> = match row.properties.as_str() {
+        "" => Map::new(),
+        json => serde_json::from_str(json).map_err(|error| format!("the properties are no JSON object: {error}"))?,
+    };
+    for (name, value) in properties {
+        if COLUMN_PROPERTIES.contains(&name.as_str()) {
+            return Err(format!("the properties have {name}: use the column for it"));
+        }
+        if name == property::MAX_CHECKS {
+            return Err(format!("the outbox does not support the property {name}: remove it"));
+        }
+        message = match value {
+            _ if IGNORED_PROPERTIES.contains(&name.as_str()) => message,
+            Value::Null => message,
+            Value::String(text) => message.property(name, text),
+            other => message.property(name, other.to_string()),
+        };
+    }
+    let delay = row.delay_ms.map(|delay| delay.to_string()).unwrap_or_default();
+    let message = message.tags(row.tag.as_str()).key(row.keys.as_str());
+    Ok(message.property(property::DELAY_FROM_COMMIT_MS, delay).property(property::ORDER_KEY, row.order_key.as_str()))
+}
+
+/// Returns the id that the row's message has however often it is relayed, so that inboxes skip what a restored or copied
+/// database publishes again. It has RocketMQ's layout, which keeps the rows of an inbox in time order.
+pub(crate) fn message_id(row: &OutboxRow) -> String {
+    let digest = Sha256::digest(&row.id);
+    derive_unique_key(digest.first_chunk().expect("a digest has 32 bytes"), row.created)
 }

@@ -4,17 +4,17 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use mq_client::{
-    CheckResponse, CheckerRole, ClientError, OpenTransactionCountFn, Producer, SecurityOptions, Supervisor,
-    TransactionCheck, Verdict,
+    CheckResponse, ClientError, OpenTransactionCountFn, Producer, SecurityOptions, Supervisor, TransactionCheck,
+    Verdict,
 };
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
 use super::{
     Checker, TxnProducer,
     custom_checker::{CheckRequest, CustomChecker},
     half::{ProducerParts, ProducerState},
-    relay::Relay,
+    relay::{OutboxRelay, RelayHandle},
     shards::{self, Shard, ShardedChecker},
     transport::wrap_client,
     watcher::{MarkerWatcher, WatchList},
@@ -24,15 +24,14 @@ use crate::failpoints::{reach, reach_soon};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY};
 use crate::marker::{MarkerOptions, MarkerStore};
 use crate::metrics::TxnCounters;
-use crate::outbox::OutboxOptions;
 use crate::trace;
 
 /// A broker parks a half message after this number of checks without a verdict (`transactionCheckMax`).
 const MAX_CHECKS: u32 = 15;
 /// The default of RocketMQ's clients. It outlasts the failover of a replica group.
-const DEFAULT_SEND_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const DEFAULT_SEND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a [`TxnProducer`] or a [`TxnChecker`](crate::TxnChecker) was not built.
+/// Why a [`TxnProducer`] or a [`TxnRelay`](crate::TxnRelay) was not built.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BuildError {
@@ -45,10 +44,10 @@ pub enum BuildError {
     /// The builder has no group or no topic.
     #[error("the builder needs a group and all topics: without them no broker can send checkbacks")]
     MissingGroupOrTopics,
-    /// A checker could open none of its databases. The text is the error of the first.
+    /// A relay could open none of its databases. The text is the error of the first.
     #[error("{0}")]
     NoDatabaseOpened(String),
-    /// A background task has panicked, so this checker has stopped for good.
+    /// A background task has panicked, so this relay has stopped for good.
     #[error(transparent)]
     TaskPanicked(#[from] mq_client::TaskPanicError),
     /// There is no shard, or the shards have different engines.
@@ -57,7 +56,7 @@ pub enum BuildError {
     /// Two shards have one id, so a checkback could look for a marker in the wrong one.
     #[error(
         "the shards {first} and {second} have the same id in checkback_database: list each database once, and run \
-         `txn-checker new-identity` on a shard that began as a copy"
+         `txn-relay new-identity` on a shard that began as a copy"
     )]
     DuplicateDatabase {
         /// The index of one shard.
@@ -93,7 +92,7 @@ pub struct TxnProducerBuilder<S> {
     options: MarkerOptions,
     check_interval: Duration,
     send_timeout: Duration,
-    outbox: Option<OutboxOptions>,
+    uses_outbox: bool,
     /// One for each shard.
     sources: Vec<S>,
 }
@@ -116,7 +115,7 @@ impl TxnProducerBuilder<NoChecker> {
             options: MarkerOptions::default(),
             check_interval: Duration::from_secs(30),
             send_timeout: DEFAULT_SEND_TIMEOUT,
-            outbox: None,
+            uses_outbox: false,
             sources: Vec::new(),
         }
     }
@@ -142,7 +141,8 @@ impl TxnProducerBuilder<NoChecker> {
     }
 
     fn with<S>(self, sources: Vec<S>) -> TxnProducerBuilder<S> {
-        let Self { name_servers, security, group, topics, options, check_interval, send_timeout, outbox, .. } = self;
+        let Self { name_servers, security, group, topics, options, check_interval, send_timeout, uses_outbox, .. } =
+            self;
         TxnProducerBuilder {
             name_servers,
             security,
@@ -151,7 +151,7 @@ impl TxnProducerBuilder<NoChecker> {
             options,
             check_interval,
             send_timeout,
-            outbox,
+            uses_outbox,
             sources,
         }
     }
@@ -200,7 +200,6 @@ impl<S> TxnProducerBuilder<S> {
         self,
         sources: Vec<ShardSource<V, R>>,
     ) -> Result<Vec<Shard<V>>, BuildError> {
-        let role = if sources[0].database_id.is_some() { CheckerRole::ReadsMarkers } else { CheckerRole::None };
         let counters = Arc::<TxnCounters>::default();
         let running = TaskTracker::new();
         let supervisor = Supervisor::default();
@@ -212,10 +211,11 @@ impl<S> TxnProducerBuilder<S> {
                 counters: counters.clone(),
                 watched: Arc::default(),
                 database_id,
-                outbox: self.outbox,
+                relay: self.uses_outbox.then(Arc::<RelayHandle>::default),
                 running: running.clone(),
                 supervisor: supervisor.clone(),
                 send_timeout: self.send_timeout,
+                stopped: CancellationToken::new(),
             };
             routes.push((database_id, responder, parts.watched.clone()));
             shards.push((checker, parts));
@@ -226,18 +226,17 @@ impl<S> TxnProducerBuilder<S> {
             let (_, responder, watched) = routes.iter().find(|(id, ..)| *id == named).unwrap_or(&routes[0]);
             respond(responder.clone(), counters.clone(), watched.clone(), half)
         };
-        let producer = Producer::builder(self.name_servers)
+        let builder = Producer::builder(self.name_servers)
             .client_options(|options| options.security = self.security)
             .client_options(|options| options.supervisor = Some(supervisor))
             .group(self.group)
             .topics(self.topics)
             .send_timeout(self.send_timeout)
             .options(|options| options.open_transactions = Some(OpenTransactionCountFn::new(move || running.len())))
-            .checker_role(role)
-            .checker(route)
-            .build()
-            .await
-            .map_err(Box::new)?;
+            .checker(route);
+        // The relay also publishes the rows that other services of the group have written, to any topic.
+        let builder = if self.uses_outbox { builder.all_brokers() } else { builder };
+        let producer = builder.build().await.map_err(Box::new)?;
         let state = |parts| Arc::new(ProducerState::new(wrap_client(producer.clone()), parts));
         Ok(shards.into_iter().map(|(checker, parts)| Shard { shared: state(parts), checker }).collect())
     }
@@ -269,12 +268,17 @@ impl<D: Database> TxnProducerBuilder<D> {
         self
     }
 
-    /// Turns the outbox on. While no broker takes half messages, transactions go on, and their messages wait in the
-    /// database. A relay publishes them once a broker is back, for each topic in the order of the calls of `publish`.
-    /// Messages that go to the broker directly may overtake them. Keep a topic in [`TxnProducerBuilder::topics`] until its
-    /// messages are published.
-    pub fn outbox(mut self, options: OutboxOptions) -> Self {
-        self.outbox = Some(options);
+    /// Publishes through the outbox instead of half messages, so that transactions commit while no broker runs. Each message
+    /// becomes a row of `checkback_outbox`. A relay in this process publishes the group's rows once each, and in commit order.
+    ///
+    /// The calls stay the same, and order keys and delays work. The costs are:
+    /// * The body goes through the database.
+    /// * A broker's rejection comes after the commit. The row then waits for `txn-relay retry` or `txn-relay discard`.
+    /// * Sets, `max_checks`, `born_at` and flags fail with [`TxnError::NotInOutbox`](crate::TxnError::NotInOutbox).
+    ///
+    /// All producers of a group that order a topic must use the same mode.
+    pub fn outbox(mut self) -> Self {
+        self.uses_outbox = true;
         self
     }
 
@@ -323,11 +327,27 @@ fn spawn_tasks(Shard { shared, checker }: &Shard<MarkerStore>) {
     // A cancelled watcher leaves its transactions in the list, and a shutdown would wait for them forever.
     let watched = shared.watched.clone();
     mq_process::spawn(watching.map(move |()| watched.close()));
-    if shared.outbox.is_some() {
-        shared
-            .supervisor
-            .spawn("the outbox relay", Relay::new(checker.pool(), shared).run_until(shared.stopped.clone()));
+    if let Some(relay) = new_relay(shared, checker) {
+        let stopped = shared.stopped.clone();
+        let running = Box::pin(async move { relay.run_until(stopped).await });
+        shared.running.spawn(shared.supervisor.supervise("the outbox relay", running));
     }
+}
+
+/// The relay gets a state of its own, so that the producer's state ends, and stops the relay, with the producer's last handle.
+fn new_relay(shared: &ProducerState, markers: &MarkerStore) -> Option<OutboxRelay> {
+    let handle = shared.relay.clone()?;
+    let relay = OutboxRelay::new(markers.pool(), markers.database_id(), handle);
+    let parts = ProducerParts {
+        counters: shared.counters.clone(),
+        database_id: shared.database_id,
+        running: shared.running.clone(),
+        send_timeout: shared.send_timeout,
+        stopped: shared.stopped.clone(),
+        ..ProducerParts::default()
+    };
+    relay.add_group(ProducerState::new(shared.producer.clone(), parts));
+    Some(relay)
 }
 
 impl TxnProducerBuilder<CustomChecker> {
@@ -354,13 +374,13 @@ impl<D: Database> TxnProducer<D> {
         topics: impl Iterator<Item = String>,
         database: D,
         options: MarkerOptions,
-        outbox: Option<OutboxOptions>,
+        mode: crate::outbox::PublishMode,
     ) -> Result<Self, DatabaseError> {
         let checker = MarkerStore::open(database, producer.group(), options).await?;
         let parts = ProducerParts {
             topics: topics.collect(),
             database_id: Some(checker.database_id()),
-            outbox,
+            relay: (mode == crate::outbox::PublishMode::Outbox).then(Arc::default),
             send_timeout: DEFAULT_SEND_TIMEOUT,
             ..ProducerParts::default()
         };
@@ -371,8 +391,8 @@ impl<D: Database> TxnProducer<D> {
         MarkerWatcher::new(self.shared().watched.clone(), self.checker())
     }
 
-    pub(crate) fn new_relay(&self) -> Relay {
-        Relay::new(self.pool(), self.shared())
+    pub(crate) fn new_relay(&self) -> Option<OutboxRelay> {
+        new_relay(self.shared(), self.checker())
     }
 
     /// Responds to a checkback as a client's checker does.

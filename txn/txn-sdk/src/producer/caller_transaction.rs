@@ -18,8 +18,9 @@ impl<D: Database> TxnProducer<D> {
     /// connection, or `&` a transaction of sea-orm, on the producer's database. With several shards, one more query finds
     /// the shard of `tx`.
     ///
-    /// This waits until a broker has stored the half messages, and then inserts their marker. The messages share the fate of
-    /// that row: a rollback cancels them, also one to a savepoint. After your commit they are published within a second,
+    /// This waits until a broker has stored the half messages, and then inserts their marker. With the
+    /// [outbox](crate::TxnProducerBuilder::outbox) it only inserts the message. The messages share the fate of that
+    /// row: a rollback cancels them, also one to a savepoint. After your commit they are published within a second,
     /// usually within milliseconds. Dropping this future is like dropping that of an INSERT, which may have happened.
     /// The connection is yours, so put this call under the same timeout as your other statements.
     ///
@@ -41,9 +42,9 @@ impl<D: Database> TxnProducer<D> {
     ///   can still commit. Every call on such a connection fails.
     /// * The errors of [`Transaction::publish`](crate::Transaction::publish).
     /// * [`TxnError::HalfRejected`], [`TxnError::HalfUnknown`], [`TxnError::HalfTimeout`]: no broker stored the half
-    ///   message, and it cannot wait in an outbox.
+    ///   message.
     /// * [`TxnError::NoTransaction`], [`TxnError::OtherDatabase`]: `tx` is not a transaction on the producer's database.
-    /// * [`TxnError::SetAcrossBrokers`], [`TxnError::UnreadableOrderRow`]: the messages cannot be ordered.
+    /// * [`TxnError::SetAcrossBrokers`], [`TxnError::UnreadableOrderRow`], [`TxnError::TopicUsesOutbox`]: the messages cannot be ordered.
     /// * [`TxnError::Database`], [`TxnError::Fenced`]: an order key could not be locked, the marker could not be
     ///   inserted, or the commit would not be durable.
     pub async fn publish_in(
@@ -87,15 +88,13 @@ impl<D: Database> TxnProducer<D> {
             publication.reject();
             return Err(TxnError::NoTransaction);
         }
-        let sql = writes::statements(tx.engine(), &publication.writes(true)).join("; ");
-        let guard = publication.take_guard().expect("the publication is prepared");
-        let receipt = guard.receipt();
-        let is_half = guard.is_half();
-        watch.guard = Some(guard);
+        let sql = writes::statements(tx.engine(), publication.write(true).as_slice()).join("; ");
+        let (receipt, guard) = publication.finish();
+        watch.guard = guard;
         let inserted = tx.run_script(sql).await;
-        if inserted.is_err() && !is_half {
-            // The marker may be there without the outbox row, and must not publish the message then.
-            watch.guard = None;
+        if let Some(relay) = &self.shared().relay {
+            // The relay polls quickly from now on, and so finds the row soon after its commit.
+            relay.wake();
         }
         inserted.map_err(|error| match SqlCommitError::classify(error) {
             SqlCommitError::Rejected(DatabaseError::DatabaseChanged) => TxnError::OtherDatabase,

@@ -90,7 +90,9 @@ impl TxnProducer<CustomChecker> {
                 return Err(TxnError::OrderNeedsDatabase);
             }
             let message = trace::with_context(message);
-            Box::pin(shared.try_send_half(TransactionId::generate(), message, HalfDropAction::LeaveToCheckback)).await
+            let id = TransactionId::generate();
+            Box::pin(shared.send_half_to(None, id, message, HalfDropAction::LeaveToCheckback, shared.running.token()))
+                .await
         };
         Ok(PendingTransaction { half: sent.await.inspect_err(|_| shared.counters.rejected.add_one())? })
     }

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use mq_client::{CallError, MAX_PARTS, SendFailure};
-use mq_protocol::codes::response;
+use mq_client::MAX_PARTS;
 
 use super::transaction::MAX_PUBLICATIONS;
 use crate::database::{DatabaseError, SqlCommitError};
-use crate::decision::HalfSendFailureCause;
 use crate::id::TransactionId;
 
 /// Why [`Transaction::commit`](crate::Transaction::commit) did not report a commit.
@@ -155,17 +153,21 @@ pub enum TxnError {
         "this inbox has no producer, so the handler cannot publish: make the inbox with Inbox::for_producer(&producer)"
     )]
     NoProducer,
-    /// The message would go to the outbox, which has reached its [limit](crate::OutboxOptions::limit).
-    #[error("no broker takes the message, and the outbox is full: {waiting} messages wait (the limit is {limit})")]
-    OutboxFull {
-        /// The number of messages in the outbox.
-        waiting: u64,
-        /// The limit.
-        limit: u64,
+    /// The producer uses the [outbox](crate::TxnProducerBuilder::outbox), and the message needs half messages.
+    #[error("the outbox does not support {feature}: leave that out, or build the producer without .outbox()")]
+    NotInOutbox {
+        /// What the message needs, such as a set.
+        feature: &'static str,
     },
-    /// Only the relay of the outbox gets this error.
-    #[error("the row of the outbox is damaged: its id or its properties cannot be read")]
-    UnreadableRow,
+    /// The group orders this topic through the outbox, so a half message could overtake a waiting row of its key.
+    #[error(
+        "the producer group orders topic {topic} through the outbox, so a half message could overtake a waiting row: build \
+         the producer with .outbox(), or stop the outbox's writers and run `txn-relay switch-topic`"
+    )]
+    TopicUsesOutbox {
+        /// The topic of the message.
+        topic: String,
+    },
     /// The transaction could not begin or lock an order key, or its marker or outbox row could not be written.
     #[error(transparent)]
     Database(DatabaseError),
@@ -180,23 +182,5 @@ impl From<SqlCommitError> for TxnError {
             SqlCommitError::Fenced(_) => Self::Fenced,
             other => Self::Database(other.into()),
         }
-    }
-}
-
-/// Says whether the message or the broker is the reason why a half message was not acknowledged.
-pub(super) fn classify_fault(error: &TxnError) -> HalfSendFailureCause {
-    match error {
-        TxnError::HalfRejected(error) | TxnError::HalfUnknown(error) => match &*error.reason {
-            SendFailure::Invalid(_) => HalfSendFailureCause::Message,
-            SendFailure::Call(CallError::Rejected(error)) if error.code == response::MESSAGE_ILLEGAL => {
-                HalfSendFailureCause::Message
-            }
-            _ => HalfSendFailureCause::Broker,
-        },
-        TxnError::UnknownTopic(_)
-        | TxnError::Reserved { .. }
-        | TxnError::Unsupported { .. }
-        | TxnError::UnreadableRow => HalfSendFailureCause::Message,
-        _ => HalfSendFailureCause::Broker,
     }
 }

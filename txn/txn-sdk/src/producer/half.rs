@@ -1,5 +1,4 @@
-//! The broker's side of a transaction: the half message and its end, or the decision to leave the message in the outbox.
-//! Knows no database.
+//! The broker's side of a transaction: the half message and its end. Knows no database.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -22,14 +21,14 @@ use tokio_util::{
 use tracing::Instrument;
 
 use super::{
-    error::TxnError, publication::PublishReceipt, silence::BrokerSilence, transport::Producer, watcher::WatchList,
+    error::TxnError, publication::PublishReceipt, relay::RelayHandle, silence::BrokerSilence, transport::Producer,
+    watcher::WatchList,
 };
 use crate::clock::timeout;
 use crate::decision::CommitOutcome;
 use crate::failpoints::{during, reach};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId};
 use crate::metrics::TxnCounters;
-use crate::outbox::{self, Outbox, OutboxOptions};
 use crate::trace;
 
 /// Properties that callers may not set, because a broker knows a transaction by them. Its name is the unique key and the
@@ -52,15 +51,16 @@ const MAX_PENDING_VERDICTS: usize = 1024;
 
 /// What a builder knows of a producer before it has a client.
 #[derive(Default)]
-pub(super) struct ProducerParts {
-    pub(super) topics: HashSet<String>,
-    pub(super) counters: Arc<TxnCounters>,
-    pub(super) watched: Arc<WatchList>,
-    pub(super) database_id: Option<DatabaseId>,
-    pub(super) outbox: Option<OutboxOptions>,
-    pub(super) running: TaskTracker,
-    pub(super) supervisor: Supervisor,
-    pub(super) send_timeout: Duration,
+pub(crate) struct ProducerParts {
+    pub(crate) topics: HashSet<String>,
+    pub(crate) counters: Arc<TxnCounters>,
+    pub(crate) watched: Arc<WatchList>,
+    pub(crate) database_id: Option<DatabaseId>,
+    pub(crate) relay: Option<Arc<RelayHandle>>,
+    pub(crate) running: TaskTracker,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) send_timeout: Duration,
+    pub(crate) stopped: CancellationToken,
 }
 
 /// State that all transactions of a producer on one shard share.
@@ -70,8 +70,8 @@ pub(crate) struct ProducerState {
     pub(crate) counters: Arc<TxnCounters>,
     /// The database with the markers. `None`: the service itself responds to checkbacks.
     pub(crate) database_id: Option<DatabaseId>,
-    /// Where messages wait while no broker takes half messages. `None`: their transactions are rejected.
-    pub(crate) outbox: Option<Arc<Outbox>>,
+    /// The relay that publishes this producer's rows. `None`: it sends half messages, and writes no rows.
+    pub(crate) relay: Option<Arc<RelayHandle>>,
     pub(super) send_timeout: Duration,
     silence: Arc<BrokerSilence>,
     /// How long each broker that gets ordered messages has not responded. Brokers are tracked separately, so that a
@@ -89,14 +89,15 @@ pub(crate) struct ProducerState {
 }
 
 impl ProducerState {
-    pub(super) fn new(producer: Producer, parts: ProducerParts) -> Self {
-        let ProducerParts { topics, counters, watched, database_id, outbox, running, supervisor, send_timeout } = parts;
+    pub(crate) fn new(producer: Producer, parts: ProducerParts) -> Self {
+        let ProducerParts { topics, counters, watched, database_id, relay, running, supervisor, send_timeout, stopped } =
+            parts;
         Self {
             producer,
             topics,
             counters,
             database_id,
-            outbox: outbox.map(|options| Arc::new(Outbox::new(options))),
+            relay,
             send_timeout,
             silence: Arc::default(),
             home_silences: Mutex::default(),
@@ -104,7 +105,7 @@ impl ProducerState {
             watched,
             running,
             supervisor,
-            stopped: CancellationToken::new(),
+            stopped,
             abandoned: CancellationToken::new(),
         }
     }
@@ -139,49 +140,25 @@ impl ProducerState {
         Ok(all)
     }
 
-    /// Gives a message a place in the outbox. Its transaction has to write the row.
-    pub(super) fn enter_outbox(
-        self: &Arc<Self>,
-        id: TransactionId,
-        message: &Message,
-    ) -> Result<UncommittedMessageGuard, TxnError> {
-        self.validate_for_outbox(message, id)?;
-        if let Some(outbox) = &self.outbox
-            && outbox.waiting() >= outbox.limit()
-        {
-            return Err(TxnError::OutboxFull { waiting: outbox.waiting(), limit: outbox.limit() });
-        }
-        Ok(UncommittedMessageGuard {
-            shared: self.clone(),
-            carrier: UncommittedMessageLocation::Outbox { topic: message.topic().to_owned() },
-            id,
-            on_drop: HalfDropAction::Cancel,
-            _running: self.running.token(),
-        })
-    }
-
-    /// Rejects a message that may not wait in the outbox: no broker would take it, or it needs something that this
-    /// cluster may not offer.
-    fn validate_for_outbox(&self, message: &Message, id: TransactionId) -> Result<(), TxnError> {
-        let relayed = self.with_ids(outbox::relayed(message.clone(), id), id);
-        self.producer
-            .check_half(&relayed)
-            .and_then(|()| self.producer.check_known_capabilities(&relayed))
-            .map_err(to_txn_error)
-    }
-
     /// Adds the transaction's id and the database's name, by which an instance finds the marker when it is asked.
     fn with_ids(&self, message: Message, id: TransactionId) -> Message {
         let database = self.database_id.map(|id| id.to_string()).unwrap_or_default();
         // An empty value removes a property that a forwarded message may have.
-        let message = message.property(property::CHECKER_GROUP, "");
         message.property(TRANSACTION_ID_PROPERTY, id.to_string()).property(DATABASE_PROPERTY, database)
     }
 
     /// Rejects a message of the service that this producer cannot send. The client checks the final message again, but only
     /// in the background, when `publish` has returned.
     pub(super) fn validate(&self, message: &Message) -> Result<(), TxnError> {
-        self.ensure_can_send(message)?;
+        self.ensure_running()?;
+        if !self.topics.contains(message.topic()) {
+            return Err(TxnError::UnknownTopic(message.topic().to_owned()));
+        }
+        self.validate_content(message)
+    }
+
+    /// Rejects a message that no producer can send.
+    pub(super) fn validate_content(&self, message: &Message) -> Result<(), TxnError> {
         match RESERVED.into_iter().find(|name| message.properties().get(name).is_some()) {
             Some(property) => Err(TxnError::Reserved { property }),
             None => self.producer.check_half(message).map_err(to_txn_error),
@@ -191,14 +168,6 @@ impl ProducerState {
     pub(super) fn ensure_running(&self) -> Result<(), TxnError> {
         self.supervisor.check()?;
         if self.stopped.is_cancelled() { Err(TxnError::ShuttingDown) } else { Ok(()) }
-    }
-
-    fn ensure_can_send(&self, message: &Message) -> Result<(), TxnError> {
-        self.ensure_running()?;
-        if !self.topics.contains(message.topic()) {
-            return Err(TxnError::UnknownTopic(message.topic().to_owned()));
-        }
-        Ok(())
     }
 
     /// Sends the half message of each message. Several share one verdict: each has the shared id and its number, and all go
@@ -229,7 +198,7 @@ impl ProducerState {
             half?
         } else {
             let half = first.await?;
-            self.send_other_parts(half.broker(), id, others).await?;
+            self.send_other_parts(&half.half.broker_name, id, others).await?;
             half
         };
         unacknowledged.on_acknowledged();
@@ -247,17 +216,8 @@ impl ProducerState {
         try_join_all(parts.into_iter().map(send)).await.map(drop)
     }
 
-    pub(crate) async fn try_send_half(
-        self: &Arc<Self>,
-        id: TransactionId,
-        message: Message,
-        on_drop: HalfDropAction,
-    ) -> Result<UncommittedMessageGuard, TxnError> {
-        self.ensure_can_send(&message)?;
-        self.send_half_to(None, id, message, on_drop, self.running.token()).await
-    }
-
-    async fn send_half_to(
+    /// Sends a half message to `broker`, or to any one. An ordered message goes to its home.
+    pub(super) async fn send_half_to(
         self: &Arc<Self>,
         broker: Option<&str>,
         id: TransactionId,
@@ -279,20 +239,26 @@ impl ProducerState {
         let sent = sent.ok_or(TxnError::ShuttingDown)?.inspect_err(|error| trace::record_failure(&span, error));
         let receipt = sent.map_err(to_txn_error)?;
         reach("txn-after-half");
-        Ok(UncommittedMessageGuard {
-            shared: self.clone(),
-            carrier: UncommittedMessageLocation::Half(receipt),
-            id,
-            on_drop,
-            _running: running,
-        })
+        Ok(UncommittedMessageGuard { shared: self.clone(), half: receipt, id, on_drop, _running: running })
     }
 
-    /// Wakes the relay for a message whose outbox row is committed.
-    fn on_outbox_row_committed(&self) {
-        self.counters.outbox_stored.add_one();
-        if let Some(outbox) = &self.outbox {
-            outbox.on_row_stored();
+    /// Counts how a transaction ended.
+    pub(super) fn count_verdict(&self, id: TransactionId, verdict: Verdict) {
+        match verdict {
+            Verdict::Commit => self.counters.committed.add_one(),
+            Verdict::Rollback => self.counters.rolled_back.add_one(),
+            // No checkback will settle this one. The relay publishes the message if its row was committed.
+            Verdict::Unknown if self.relay.is_some() => self.counters.in_doubt.add_one(),
+            Verdict::Unknown => self.counters.count_in_doubt(id),
+        }
+    }
+
+    /// Counts a commit that the SDK ran. A commit that failed counts as rejected, not as rolled back.
+    pub(super) fn count_commit<E>(&self, id: TransactionId, outcome: &CommitOutcome<E>) {
+        match outcome {
+            CommitOutcome::Committed => self.count_verdict(id, Verdict::Commit),
+            CommitOutcome::Rejected(_) | CommitOutcome::Fenced => self.counters.rejected.add_one(),
+            CommitOutcome::Unknown(_) | CommitOutcome::Ended => self.count_verdict(id, Verdict::Unknown),
         }
     }
 
@@ -372,17 +338,10 @@ pub(crate) enum HalfDropAction {
     LeaveToCheckback,
 }
 
-enum UncommittedMessageLocation {
-    /// A stored half message.
-    Half(HalfReceipt),
-    /// A row in the outbox.
-    Outbox { topic: String },
-}
-
-/// A message that no consumer sees yet, at a broker or in the outbox.
+/// A stored half message, which no consumer sees yet.
 pub(crate) struct UncommittedMessageGuard {
     shared: Arc<ProducerState>,
-    carrier: UncommittedMessageLocation,
+    half: HalfReceipt,
     id: TransactionId,
     on_drop: HalfDropAction,
     _running: TaskTrackerToken,
@@ -394,26 +353,11 @@ impl UncommittedMessageGuard {
     }
 
     pub(super) fn topic(&self) -> &str {
-        match &self.carrier {
-            UncommittedMessageLocation::Half(receipt) => &receipt.topic,
-            UncommittedMessageLocation::Outbox { topic } => topic,
-        }
+        &self.half.topic
     }
 
     pub(crate) fn shared(&self) -> &Arc<ProducerState> {
         &self.shared
-    }
-
-    /// Says whether a broker has the message as a half message. Otherwise it is in the outbox.
-    pub(super) fn is_half(&self) -> bool {
-        matches!(self.carrier, UncommittedMessageLocation::Half(_))
-    }
-
-    fn broker(&self) -> &str {
-        match &self.carrier {
-            UncommittedMessageLocation::Half(receipt) => &receipt.broker_name,
-            UncommittedMessageLocation::Outbox { .. } => "",
-        }
     }
 
     /// Leaves the outcome to the checkback.
@@ -422,13 +366,7 @@ impl UncommittedMessageGuard {
     }
 
     pub(crate) async fn end(&mut self, verdict: Verdict) {
-        match &self.carrier {
-            UncommittedMessageLocation::Half(receipt) => self.shared.end(receipt, self.id, verdict).await,
-            UncommittedMessageLocation::Outbox { .. } if verdict == Verdict::Commit => {
-                self.shared.on_outbox_row_committed()
-            }
-            UncommittedMessageLocation::Outbox { .. } => {}
-        }
+        self.shared.end(&self.half, self.id, verdict).await;
         self.leave_to_checkback();
     }
 
@@ -436,40 +374,19 @@ impl UncommittedMessageGuard {
     /// and rolls it back.
     fn cancel_detached(&mut self) {
         self.leave_to_checkback();
-        let UncommittedMessageLocation::Half(receipt) = &self.carrier else { return };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let (shared, receipt, id) = (self.shared.clone(), receipt.clone(), self.id);
+            let (shared, receipt, id) = (self.shared.clone(), self.half.clone(), self.id);
             let rollback = async move { shared.end(&receipt, id, Verdict::Rollback).await };
             self.shared.running.spawn_on(rollback.in_current_span(), &runtime);
         }
     }
 
     pub(super) fn receipt(&self) -> PublishReceipt {
-        let message_id = match &self.carrier {
-            UncommittedMessageLocation::Half(receipt) => Some(receipt.message_id.to_string()),
-            UncommittedMessageLocation::Outbox { .. } => None,
-        };
-        PublishReceipt { transaction_id: self.id, message_id }
+        PublishReceipt { transaction_id: self.id, message_id: self.half.message_id.to_string() }
     }
 
-    /// Counts how its transaction ended.
     pub(super) fn count_verdict(&self, verdict: Verdict) {
-        match verdict {
-            Verdict::Commit => self.shared.counters.committed.add_one(),
-            Verdict::Rollback => self.shared.counters.rolled_back.add_one(),
-            Verdict::Unknown if self.is_half() => self.shared.counters.count_in_doubt(self.id),
-            // No checkback will settle this one. The relay publishes the message if its row was committed.
-            Verdict::Unknown => self.shared.counters.in_doubt.add_one(),
-        }
-    }
-
-    /// Counts a commit that the SDK ran. A commit that failed counts as rejected, not as rolled back.
-    pub(super) fn count<E>(&self, outcome: &CommitOutcome<E>) {
-        match outcome {
-            CommitOutcome::Committed => self.count_verdict(Verdict::Commit),
-            CommitOutcome::Rejected(_) | CommitOutcome::Fenced => self.shared.counters.rejected.add_one(),
-            CommitOutcome::Unknown(_) | CommitOutcome::Ended => self.count_verdict(Verdict::Unknown),
-        }
+        self.shared.count_verdict(self.id, verdict);
     }
 }
 

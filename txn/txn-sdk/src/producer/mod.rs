@@ -18,26 +18,32 @@ mod watcher;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use mq_client::{CheckResponse, ReceivedMessage, TaskPanicError, Verdict, property};
+use mq_client::{CheckResponse, TaskPanicError, Verdict, property};
 
 use crate::database::{Database, SdkPool};
 use crate::id::DATABASE_PROPERTY;
 use crate::marker::MarkerStore;
 use crate::metrics::MetricSample;
 use crate::tables::marker::MarkerGroupAndTopic;
-pub(crate) use builder::respond;
-pub(crate) use half::ProducerState;
-#[cfg(feature = "simulation")]
-pub(crate) use relay::Relay;
+pub(crate) use builder::{DEFAULT_SEND_TIMEOUT, respond};
+pub(crate) use half::{ProducerParts, ProducerState};
+pub(crate) use relay::{OutboxRelay, RelayHandle};
 use shards::Shard;
 pub(crate) use shards::confirm_rollback_in_copies;
-pub(crate) use watcher::{MarkerWatcher, VerdictWaiter, WatchList};
+pub(crate) use transport::wrap_client;
+#[cfg(feature = "simulation")]
+pub(crate) use watcher::MarkerWatcher;
 
 pub use builder::{BuildError, NoChecker, TxnProducerBuilder};
 pub use custom_checker::{CheckRequest, CustomChecker, PendingTransaction};
 pub use error::{CommitError, InDoubtError, TxnError};
 pub use publication::{MessageSet, PublishReceipt};
+pub use relay::OutboxBacklog;
 pub use transaction::Transaction;
+
+/// The age from which a checkback rolls back a relay's half message without a marker. A batch that is fenced off is only
+/// repeated, so a broker's first check may settle what a crashed relay has left.
+const RELAY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Sends messages that are published if and only if a transaction commits. A cheap handle: clone it into handlers.
 ///
@@ -78,16 +84,11 @@ impl<D: Database> HasChecker for D {
 impl Checker for MarkerStore {
     async fn verdict(&self, group: &str, request: CheckRequest) -> CheckResponse {
         let (id, ours) = (request.transaction_id, self.database_name());
-        let theirs = other_database(&request.message, &ours);
+        let theirs = request.message.property(DATABASE_PROPERTY).filter(|theirs| *theirs != ours);
         let owner = MarkerGroupAndTopic { group, topic: &request.message.topic };
-        let response = if !follows_contract(&request.message) {
-            self.shared_check(id, owner, theirs.is_none()).await
-        } else if theirs.is_some() {
-            CheckResponse::Unavailable
-        } else {
-            // The SQL contract writes the marker before the send, so a tombstone waits for the transaction and needs no deadline.
-            self.check_without_deadline(id, owner).await
-        };
+        let is_from_relay = request.message.property(property::SDK_OUTBOX_TRANSACTION).is_some();
+        let markers = self.with_deadline_at_most(if is_from_relay { RELAY_DEADLINE } else { Duration::MAX });
+        let response = markers.shared_check(id, owner, theirs.is_none()).await;
         if response.verdict() == Verdict::Unknown
             && let Some(theirs) = theirs
         {
@@ -100,19 +101,6 @@ impl Checker for MarkerStore {
             return CheckResponse::Unavailable;
         }
         response
-    }
-}
-
-pub(crate) fn follows_contract(half: &ReceivedMessage) -> bool {
-    half.property(property::CHECKER_GROUP).is_some()
-}
-
-/// Returns the name of a half message's database, if that is not `ours`. The SQL contract demands a name, so its half messages
-/// without one belong to no database.
-fn other_database<'m>(half: &'m ReceivedMessage, ours: &str) -> Option<&'m str> {
-    match half.property(DATABASE_PROPERTY) {
-        Some(theirs) => (theirs != ours).then_some(theirs),
-        None => follows_contract(half).then_some("none"),
     }
 }
 
@@ -163,7 +151,8 @@ impl<S: VerdictSource> TxnProducer<S> {
         &self.shared().producer
     }
 
-    /// Says whether brokers know this instance and can ask it about half messages. Use it for a readiness check.
+    /// Says whether brokers know this instance and can ask it about half messages. Use it for a readiness check, unless the
+    /// producer has an [outbox](TxnProducerBuilder::outbox), which needs no broker.
     #[must_use]
     pub fn is_registered(&self) -> bool {
         self.shared().producer.is_registered()
@@ -183,7 +172,8 @@ impl<S: VerdictSource> TxnProducer<S> {
         Ok(())
     }
 
-    /// Returns `txn_outcome_total`, `txn_check_total`, `txn_in_doubt`, `txn_oldest_due_row_seconds` and, with an outbox, `outbox_pending` and its totals.
+    /// Returns `txn_outcome_total`, `txn_check_total`, `txn_in_doubt`, `txn_oldest_due_row_seconds` and, with the outbox, the
+    /// metrics `outbox_*`.
     #[must_use]
     pub fn counters(&self) -> Vec<MetricSample> {
         samples(&self.shards.iter().map(|shard| shard.shared.clone()).collect::<Vec<_>>())
@@ -205,7 +195,8 @@ impl<S: VerdictSource> TxnProducer<S> {
     /// Rejects new messages, waits for the transactions that have published, and sends the pending verdicts. It responds
     /// to checkbacks until then. It waits less than two seconds for a broker that does not respond. That broker's checkbacks
     /// ask later how the transactions ended. The same holds for a transaction that you began yourself and that stays
-    /// open for another second. It stops all shards.
+    /// open for another second. With the outbox, its relay publishes the waiting rows for up to a second. It stops all
+    /// shards.
     pub async fn shutdown(&self) {
         self.shards.iter().for_each(|shard| shard.shared.stopped.cancel());
         self.shared().running.close();
@@ -217,9 +208,11 @@ impl<S: VerdictSource> TxnProducer<S> {
 fn samples(shards: &[Arc<ProducerState>]) -> Vec<MetricSample> {
     let Some(first) = shards.first() else { return Vec::new() };
     let mut samples = first.counters.producer_samples();
-    if first.outbox.is_some() {
-        let waiting = shards.iter().filter_map(|shard| shard.outbox.as_ref()).map(|outbox| outbox.waiting()).sum();
-        samples.extend(first.counters.outbox_samples(waiting));
+    let group = first.producer.group();
+    let backlogs = shards.iter().filter_map(|shard| Some(shard.relay.as_ref()?.status().of_group(group)));
+    if let Some(backlog) = backlogs.reduce(OutboxBacklog::combine) {
+        samples.extend(backlog.samples());
+        samples.push(first.counters.relayed_sample());
     }
     samples
 }

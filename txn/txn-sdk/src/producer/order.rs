@@ -2,19 +2,30 @@
 //! `checkback_order` holds that predecessor and the key's home, the queue that gets all its messages. The row is locked
 //! first, and changes only together with a marker, because the next commit publishes whatever message it refers to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use mq_client::{Message, MessageQueue, property};
 use mq_protocol::java;
 
 use super::{error::TxnError, half::ProducerState, publication::Publication};
 use crate::clock;
-use crate::database::{SdkPool, SqlExecutor};
+use crate::database::{DatabaseError, Engine, SdkPool, SqlExecutor, SqlTransactionPurpose};
 use crate::id::TransactionId;
 use crate::tables::{
+    direct_topic,
     order::{self, OrderKey, OrderRow},
     writes::OrderLink,
 };
+
+/// How long the first ordered message of a topic waits for writers of the outbox.
+const CLAIM_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The last message of each key that has one.
+#[derive(Default)]
+pub(super) struct LastMessages(BTreeMap<OrderKey, LastMessage>);
 
 /// The last message of a key.
 struct LastMessage {
@@ -41,7 +52,7 @@ fn key_of(message: &Message) -> Option<OrderKey> {
     Some(OrderKey { topic: message.topic().to_owned(), key: key.to_string() })
 }
 
-fn broker_of(home: &str) -> &str {
+pub(super) fn broker_of(home: &str) -> &str {
     home.rsplit_once(':').map_or(home, |(broker, _)| broker)
 }
 
@@ -75,49 +86,109 @@ pub(super) async fn lock_and_send(
 ) -> Result<(), TxnError> {
     // The keys are sorted, so that two commits do not deadlock.
     let keys: BTreeSet<_> = publications.iter().flat_map(Publication::unlinked_messages).filter_map(key_of).collect();
-    let mut last_messages = BTreeMap::new();
+    let group = shared.producer.group();
     let keys = Vec::from_iter(keys);
-    for (key, row) in order::lock(tx, pool, shared.producer.group(), &keys).await.map_err(TxnError::Database)? {
-        if let Some(last) = parse_row(&key, row)? {
-            last_messages.insert(key, last);
+    if pool.engine() == Engine::MySql && !keys.is_empty() {
+        match Box::pin(order::create_missing(pool, group, &keys)).await {
+            // Under SERIALIZABLE, the lock below would also lock the gap into which a claim inserts.
+            Ok(unlisted_topics) => claim_topics(tx, pool, group, unlisted_topics).await?,
+            Err(error) => tracing::debug!(%error, "the transaction creates the rows of its order keys itself"),
         }
+    }
+    let locked = order::lock(tx, group, &keys).await.map_err(TxnError::Database)?;
+    claim_topics(tx, pool, group, locked.unlisted_topics).await?;
+    let mut last_messages = LastMessages::default();
+    for (key, row) in locked.rows {
+        last_messages.add(key, row)?;
     }
     for publication in publications {
         let messages = publication.unlinked_messages().to_vec();
-        if messages.is_empty() {
-            continue;
+        if !messages.is_empty() {
+            let set = last_messages.link_next(shared, publication.id(), messages).await?;
+            publication.send_linked(set);
         }
-        let SetHomes { broker, has_new_key, spans_brokers } = homes_of(&messages, &last_messages);
+    }
+    Ok(())
+}
+
+async fn claim_topics(
+    tx: &mut dyn SqlExecutor,
+    pool: &SdkPool,
+    group: &str,
+    topics: BTreeSet<String>,
+) -> Result<(), TxnError> {
+    for topic in topics {
+        if !Box::pin(claim_topic(tx, pool, group, &topic)).await.map_err(TxnError::Database)? {
+            return Err(TxnError::TopicUsesOutbox { topic });
+        }
+    }
+    Ok(())
+}
+
+/// Records that the group orders this topic with half messages. False: it uses the outbox for that.
+async fn claim_topic(
+    user_tx: &mut dyn SqlExecutor,
+    pool: &SdkPool,
+    group: &str,
+    topic: &str,
+) -> Result<bool, DatabaseError> {
+    async fn claim(tx: &mut dyn SqlExecutor, group: &str, topic: &str) -> Result<bool, DatabaseError> {
+        let used = direct_topic::select_use(tx, group, topic).await?;
+        if used.is_listed || used.has_waiting_rows || used.has_published {
+            return Ok(used.is_listed);
+        }
+        direct_topic::insert(tx, group, topic).await.map(|()| true)
+    }
+    if pool.engine() == Engine::Sqlite {
+        return claim(user_tx, group, topic).await;
+    }
+    // In the user's transaction, the new row would make all other keys of the topic wait for that transaction.
+    let mut tx = pool.with_lock_timeout(CLAIM_LOCK_TIMEOUT).begin(SqlTransactionPurpose::Write).await?;
+    let is_claimed = claim(&mut tx, group, topic).await?;
+    tx.commit().await?;
+    Ok(is_claimed)
+}
+
+impl LastMessages {
+    /// Adds what the database has for a key, unless the key is known.
+    pub(super) fn add(&mut self, key: OrderKey, OrderRow { last_tx_id, home }: OrderRow) -> Result<(), TxnError> {
+        if last_tx_id.is_empty() {
+            return Ok(());
+        }
+        match (TransactionId::try_from(last_tx_id.as_slice()), String::from_utf8(home)) {
+            (Ok(id), Ok(home)) if home.contains(':') => self.0.entry(key).or_insert(LastMessage { id, home }),
+            _ => return Err(TxnError::UnreadableOrderRow { topic: key.topic, key: key.key }),
+        };
+        Ok(())
+    }
+
+    /// Links a set with an ordered message, and makes the transaction `id` the last one of its keys.
+    pub(super) async fn link_next(
+        &mut self,
+        shared: &ProducerState,
+        id: TransactionId,
+        messages: Vec<Message>,
+    ) -> Result<LinkedSet, TxnError> {
+        let SetHomes { broker, has_new_key, spans_brokers } = homes_of(&messages, &self.0);
         if spans_brokers {
             // One of the brokers may have been drained into the other, which puts all keys on one broker after all.
             let refreshing = Box::pin(shared.producer.refresh_successors(messages[0].topic()));
             let _ = clock::timeout(shared.send_timeout, refreshing).await;
         }
         let queues = if has_new_key { Box::pin(shared.home_queues(&messages, broker)).await? } else { Vec::new() };
-        for last in last_messages.values_mut() {
-            if let Some((broker, queue)) = last.home.rsplit_once(':')
+        for key in messages.iter().filter_map(key_of) {
+            if let Some(last) = self.0.get_mut(&key)
+                && let Some((broker, queue)) = last.home.rsplit_once(':')
                 && let Some(successor) = shared.producer.successor_of(broker)
             {
                 last.home = format!("{successor}:{queue}");
             }
         }
-        let set = link(messages, &last_messages, &queues)?;
+        let set = link(messages, &self.0, &queues)?;
         for link in &set.links {
-            last_messages.insert(link.key.clone(), LastMessage { id: publication.id(), home: link.home.clone() });
+            self.0.insert(link.key.clone(), LastMessage { id, home: link.home.clone() });
         }
-        publication.send_linked(set);
-    }
-    Ok(())
-}
-
-/// Returns `None` for a key that has no message yet.
-fn parse_row(key: &OrderKey, OrderRow { last_tx_id: id, home }: OrderRow) -> Result<Option<LastMessage>, TxnError> {
-    if id.is_empty() {
-        return Ok(None);
-    }
-    match (TransactionId::try_from(id.as_slice()), String::from_utf8(home)) {
-        (Ok(id), Ok(home)) if home.contains(':') => Ok(Some(LastMessage { id, home })),
-        _ => Err(TxnError::UnreadableOrderRow { topic: key.topic.clone(), key: key.key.clone() }),
+        Ok(set)
     }
 }
 

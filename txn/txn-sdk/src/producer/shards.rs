@@ -1,4 +1,4 @@
-//! One producer on several databases. Each shard has its own markers, watcher and outbox, and all share the connections to
+//! One producer on several databases. Each shard has its own markers, watcher and relay, and all share the connections to
 //! the brokers and the counters.
 
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Checker for ShardedChecker {
 }
 
 /// Runs the marker checks in the copies of a database, and returns a rollback only if all of them do. A copy keeps the
-/// original's id until `txn-checker new-identity` runs, so a transaction with that id may have committed in the copy.
+/// original's id until `txn-relay new-identity` runs, so a transaction with that id may have committed in the copy.
 pub(crate) async fn confirm_rollback_in_copies(checks: Vec<BoxFuture<'_, CheckResponse>>) -> CheckResponse {
     for check in checks {
         let response = check.await;

@@ -79,13 +79,6 @@ impl Producer {
         }
     }
 
-    pub(crate) fn check_known_capabilities(&self, message: &Message) -> Result<(), SendError> {
-        match self {
-            Self::Client(client) => client.check_known_capabilities(message),
-            Self::Simulated { .. } => Ok(()),
-        }
-    }
-
     pub(crate) async fn end(&self, half: &HalfReceipt, verdict: Verdict) -> Result<(), ClientError> {
         match self {
             Self::Client(client) => client.end(half, verdict).await,

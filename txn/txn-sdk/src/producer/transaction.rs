@@ -10,13 +10,14 @@ use std::{
 };
 
 use futures_util::future::{join_all, try_join_all};
+use mq_client::Verdict;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use super::{
     TxnProducer,
     error::{CommitError, InDoubtError, TxnError},
-    half::{ProducerState, UncommittedMessageGuard},
+    half::ProducerState,
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
@@ -83,8 +84,8 @@ impl<D: Database> TxnProducer<D> {
 
     /// Begins a transaction that publishes `messages`. This is faster than [`TxnProducer::begin`] and
     /// [`Transaction::publish`], because the half messages travel while the transaction waits for its connection and its
-    /// locks. The difference is large on SQLite, and wherever many transactions change one row. Messages in commit order gain
-    /// nothing, because the commit sends them.
+    /// locks. The difference is large on SQLite, and wherever many transactions change one row. Messages in commit order and
+    /// rows of the outbox gain nothing, because the commit handles them.
     ///
     /// # Errors
     ///
@@ -93,14 +94,15 @@ impl<D: Database> TxnProducer<D> {
     pub async fn begin_with(&self, messages: impl Into<MessageSet>) -> Result<Transaction<D>, TxnError> {
         self.require_shard()?;
         let mut publication = Publication::start(self.shared(), messages.into())?;
-        // A transaction that tries a failed broker again must not hold locks meanwhile: the others go on with the outbox.
-        let has_failed = self.shared().outbox.as_ref().is_some_and(|outbox| outbox.is_broker_down());
-        if has_failed || self.shared().silence(None).duration() > SUSPICIOUS_SILENCE {
+        if self.shared().silence(None).duration() > SUSPICIOUS_SILENCE {
             publication.prepare(self.shared().send_timeout).await?;
         }
-        let writes_now = publication.knows_writes();
-        let first =
-            if writes_now { writes::statements(self.pool().engine(), &publication.writes(false)) } else { Vec::new() };
+        let writes_now = publication.can_write_first();
+        let first = if writes_now {
+            writes::statements(self.pool().engine(), publication.write(false).as_slice())
+        } else {
+            Vec::new()
+        };
         let begun = Box::pin(UserTransaction::begin(self.pool(), &first)).await;
         let work = begun.inspect_err(|_| publication.reject())?;
         if writes_now {
@@ -149,7 +151,7 @@ impl<D: Database> Transaction<D> {
     /// After an error the commit fails, so pass the error on.
     /// * [`TxnError::UnknownTopic`], [`TxnError::Reserved`], [`TxnError::HalfRejected`], [`TxnError::MessageCount`],
     ///   [`TxnError::TooManyPublications`], [`TxnError::ShuttingDown`]: the producer does not take the messages.
-    /// * [`TxnError::OutboxFull`], [`TxnError::Unsupported`]: the message would go to the outbox, which does not take it.
+    /// * [`TxnError::NotInOutbox`]: the producer uses the outbox, which does not take the messages.
     /// * [`TxnError::NoProducer`]: this is a handler's transaction, and its inbox has no producer.
     pub fn publish(&mut self, messages: impl Into<MessageSet>) -> Result<(), TxnError> {
         let result = self.try_publish(messages.into());
@@ -184,7 +186,7 @@ impl<D: Database> Transaction<D> {
     /// # Errors
     ///
     /// * [`CommitError::RolledBack`]: there are no rows and no messages. No broker stored a half message within the
-    ///   [send timeout](crate::TxnProducerBuilder::send_timeout) and it cannot wait in an outbox, or the
+    ///   [send timeout](crate::TxnProducerBuilder::send_timeout), or the
     ///   [deadline](crate::TxnProducerBuilder::deadline) passed, or a message cannot be ordered, or the database rejected
     ///   the commit, or a [`publish`](Self::publish) has failed.
     /// * [`CommitError::InDoubt`]: the transaction may have committed. Look at your rows before you try again.
@@ -205,7 +207,7 @@ impl<D: Database> Transaction<D> {
         result.await.unwrap_or_else(|_| {
             // The runtime is shutting down, or the database driver panicked.
             let error = InDoubtError { transaction_ids, cause: sqlx::Error::WorkerCrashed.into() };
-            error.transaction_ids.iter().for_each(|id| shared.counters.count_in_doubt(*id));
+            error.transaction_ids.iter().for_each(|id| shared.count_verdict(*id, Verdict::Unknown));
             Err(CommitError::InDoubt(error))
         })
     }
@@ -262,7 +264,7 @@ impl PendingCommit {
 
     async fn run(mut self, caller: oneshot::Sender<CommitResult>) {
         let prepared = self.prepare().await;
-        let Self { work, mut publications, shared, crash_points } = self;
+        let Self { work, publications, shared, crash_points } = self;
         if let Err(error) = prepared {
             roll_back(work).await;
             drop(publications);
@@ -270,14 +272,20 @@ impl PendingCommit {
             return;
         }
         reach("txn-after-rows");
-        let writes: Vec<_> = publications.iter().flat_map(|publication| publication.writes(false)).collect();
+        let writes: Vec<_> = publications.iter().filter_map(|publication| publication.write(false)).collect();
         let statements = writes::statements(work.pool.engine(), &writes);
         drop(writes);
-        let mut guards: Vec<_> = publications.iter_mut().filter_map(Publication::take_guard).collect();
+        let (receipts, guards): (Vec<_>, Vec<_>) = publications.into_iter().map(Publication::finish).unzip();
+        let mut guards: Vec<_> = guards.into_iter().flatten().collect();
         let outcome = marker::commit_outcome(work.commit(&statements, crash_points.commit_sent).await);
-        guards.iter().for_each(|guard| guard.count(&outcome));
+        receipts.iter().for_each(|receipt| shared.count_commit(receipt.transaction_id, &outcome));
         let verdict = outcome.verdict();
-        let result = to_result(outcome, guards.iter().map(UncommittedMessageGuard::receipt).collect());
+        let result = to_result(outcome, receipts);
+        if let Some(relay) = &shared.relay {
+            relay.wake();
+            let _ = caller.send(result);
+            return;
+        }
         let Some(verdict) = verdict else {
             let _ = caller.send(result);
             return;
@@ -285,13 +293,7 @@ impl PendingCommit {
         reach(crash_points.before_verdict);
         let background_permit = shared.pending_verdicts.try_acquire().ok();
         let mut verdicts = pin!(async {
-            let has_half_message = guards.iter().any(UncommittedMessageGuard::is_half);
-            let ends = join_all(guards.iter_mut().map(|guard| guard.end(verdict)));
-            if has_half_message {
-                during("txn-end-sent", ends).await;
-            } else {
-                ends.await;
-            }
+            during("txn-end-sent", join_all(guards.iter_mut().map(|guard| guard.end(verdict)))).await;
             reach("txn-after-end");
         });
         if background_permit.is_none() {
@@ -318,7 +320,7 @@ fn to_result(outcome: CommitOutcome<DatabaseError>, receipts: Vec<PublishReceipt
     };
     let transaction_ids: Vec<_> = receipts.iter().map(|receipt| receipt.transaction_id).collect();
     let ids = transaction_ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    tracing::error!(ids, error = %cause, "outcome in doubt; a checkback will resolve the transaction");
+    tracing::error!(ids, error = %cause, "outcome in doubt; the messages are published if the transaction has committed");
     Err(CommitError::InDoubt(InDoubtError { transaction_ids, cause }))
 }
 

@@ -1,5 +1,4 @@
-//! Finds out how transactions ended whose commits this process does not see: the caller's own, and those that a
-//! [checker](crate::TxnChecker) is asked about.
+//! Finds out how transactions ended that the caller began, and whose commits the SDK does not see.
 //!
 //! It looks for their markers in batches, first every few milliseconds and then less often. A marker that stays missing
 //! belongs to a transaction that is rolled back or still open. A tombstone tells the two apart, because its insert waits for
@@ -7,12 +6,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::Future,
     sync::Arc,
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream};
 use mq_client::{CheckResponse, Verdict};
 use parking_lot::Mutex;
 use tokio::{
@@ -24,17 +21,19 @@ use tokio_util::sync::CancellationToken;
 use super::half::UncommittedMessageGuard;
 use crate::clock;
 use crate::database::{DatabaseError, with_timeout};
-use crate::decision::{self, MarkerRow};
+use crate::decision;
 use crate::failpoints::reach;
 use crate::id::TransactionId;
 use crate::marker::{FenceOutcome, MarkerStore};
-use crate::metrics::MarkerReadCounters;
 use crate::tables::marker::MarkerGroupAndTopic;
 
 /// The longest time between two looks for one marker. Below it, the time is a quarter of the marker's age.
 const MAX_LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// Each row that a look finds adds this much to the pause after it. So under load more markers share one query.
-const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
+/// The shortest time between the starts of two looks.
+const LOOK_PAUSE: Duration = Duration::from_millis(2);
+/// Transactions that are watched at most. A further one evicts the one that has waited longest, and a checkback settles
+/// that. So an open transaction with very many messages keeps no later message out.
+const MAX_WATCHED: usize = 100_000;
 /// The age from which a missing marker gets a tombstone, and the shortest time between two attempts for one marker.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two attempts for one marker. Each attempt waits for the lock of an open transaction.
@@ -46,58 +45,31 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a stopping watcher waits for transactions that are still open. Checkbacks settle them afterwards.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Something that waits for the verdict of a transaction.
-pub(crate) trait VerdictWaiter: Send + 'static {
-    /// Transactions that are watched at most. A further one evicts the one that has waited longest, and a checkback
-    /// settles that. So an open transaction with very many messages keeps no later message out.
-    const MAX_WATCHED: usize;
-    /// The shortest and the longest time between the starts of two looks under load.
-    const PAUSES: (Duration, Duration);
-    /// A look also takes the transactions that are due within this time.
-    const LOOKAHEAD: Duration = Duration::ZERO;
-    /// Tombstones that are inserted at the same time.
-    const CONCURRENT_FENCES: u8;
-
-    fn topic(&self) -> &str;
-
-    /// Takes the verdict. `Unknown`: the database will never have one. The next look waits for this call.
-    fn settle(self, verdict: Verdict) -> impl Future<Output = ()> + Send;
-}
-
-impl VerdictWaiter for UncommittedMessageGuard {
-    const MAX_WATCHED: usize = 100_000;
-    const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(2));
-    const CONCURRENT_FENCES: u8 = 1;
-
-    fn topic(&self) -> &str {
-        UncommittedMessageGuard::topic(self)
+/// Sends the verdict in the background. `Unknown`: the database will never have one.
+async fn settle(mut guard: UncommittedMessageGuard, verdict: Verdict) {
+    if verdict == Verdict::Unknown {
+        return guard.count_verdict(verdict);
     }
-
-    async fn settle(mut self, verdict: Verdict) {
-        if verdict == Verdict::Unknown {
-            return self.count_verdict(verdict);
-        }
-        reach("txn-between-commit-and-end");
-        self.count_verdict(verdict);
-        let pending_verdicts = self.shared().pending_verdicts.clone();
-        let permit = pending_verdicts.acquire_owned().await;
-        mq_process::spawn(async move {
-            self.end(verdict).await;
-            reach("txn-after-end");
-            drop(permit);
-        });
-    }
+    reach("txn-between-commit-and-end");
+    guard.count_verdict(verdict);
+    let permit = guard.shared().pending_verdicts.clone().acquire_owned().await;
+    mq_process::spawn(async move {
+        guard.end(verdict).await;
+        reach("txn-after-end");
+        drop(permit);
+    });
 }
 
 /// The transactions whose markers the watcher looks for.
-pub(crate) struct WatchList<W = UncommittedMessageGuard> {
-    state: Mutex<WatchListState<W>>,
+#[derive(Default)]
+pub(crate) struct WatchList {
+    state: Mutex<WatchListState>,
     inserted: Notify,
-    pub(crate) reads: MarkerReadCounters,
 }
 
-struct WatchListState<W> {
-    watched: BTreeMap<TransactionId, WatchedTransaction<W>>,
+#[derive(Default)]
+struct WatchListState {
+    watched: BTreeMap<TransactionId, WatchedTransaction>,
     /// The next look of each watched transaction.
     looks: BTreeSet<(Instant, TransactionId)>,
     /// When each watched transaction was inserted.
@@ -107,33 +79,20 @@ struct WatchListState<W> {
     is_closed: bool,
 }
 
-impl<W> WatchListState<W> {
-    fn remove(&mut self, id: TransactionId) -> Option<W> {
+impl WatchListState {
+    fn remove(&mut self, id: TransactionId) -> Option<UncommittedMessageGuard> {
         let watched = self.watched.remove(&id)?;
         self.looks.remove(&(watched.next_look, id));
         self.arrivals.remove(&(watched.since, id));
-        Some(watched.waiter)
+        Some(watched.guard)
     }
 }
 
-struct WatchedTransaction<W> {
-    waiter: W,
+struct WatchedTransaction {
+    guard: UncommittedMessageGuard,
     since: Instant,
     next_look: Instant,
     next_fence: Instant,
-}
-
-impl<W> Default for WatchList<W> {
-    fn default() -> Self {
-        let state = WatchListState {
-            watched: BTreeMap::new(),
-            looks: BTreeSet::new(),
-            arrivals: BTreeSet::new(),
-            reserved: 0,
-            is_closed: false,
-        };
-        Self { state: Mutex::new(state), inserted: Notify::new(), reads: MarkerReadCounters::default() }
-    }
 }
 
 /// A place in a [`WatchList`]. Its messages are watched from its drop on, so also after a cancelled insert of their marker,
@@ -146,13 +105,13 @@ pub(super) struct WatchReservation<'w> {
 impl Drop for WatchReservation<'_> {
     fn drop(&mut self) {
         if let Some(guard) = self.guard.take() {
-            self.list.insert(guard.id(), guard);
+            self.list.insert(guard);
         }
         self.list.state.lock().reserved -= 1;
     }
 }
 
-impl WatchList<UncommittedMessageGuard> {
+impl WatchList {
     pub(super) fn reserve(&self) -> WatchReservation<'_> {
         self.state.lock().reserved += 1;
         WatchReservation { list: self, guard: None }
@@ -163,9 +122,7 @@ impl WatchList<UncommittedMessageGuard> {
         match response {
             CheckResponse::Verdict(Verdict::Unknown) if self.contains(id) => return CheckResponse::StillOpen,
             CheckResponse::Verdict(verdict @ (Verdict::Commit | Verdict::Rollback)) => {
-                // A message in the outbox stays, because this checkback is about a half message that it has replaced.
-                let is_half = self.state.lock().watched.get(&id).is_some_and(|watched| watched.waiter.is_half());
-                if is_half && let Some(guard) = self.remove(id) {
+                if let Some(guard) = self.remove(id) {
                     guard.count_verdict(verdict);
                 }
             }
@@ -173,36 +130,26 @@ impl WatchList<UncommittedMessageGuard> {
         }
         response
     }
-}
 
-impl<W: VerdictWaiter> WatchList<W> {
-    /// Watches a transaction. If it is watched already, this replaces its waiter. False: the list is closed.
-    pub(crate) fn insert(&self, id: TransactionId, waiter: W) -> bool {
+    /// Watches a transaction, unless the list is closed.
+    fn insert(&self, guard: UncommittedMessageGuard) {
+        let id = guard.id();
         let now = clock::instant();
         let mut state = self.state.lock();
         if state.is_closed {
-            return false;
-        }
-        if let Some(watched) = state.watched.get_mut(&id) {
-            watched.waiter = waiter;
-            return true;
+            return;
         }
         let evicted = match state.arrivals.first().copied() {
-            Some((_, oldest)) if state.watched.len() >= W::MAX_WATCHED => state.remove(oldest),
+            Some((_, oldest)) if state.watched.len() >= MAX_WATCHED => state.remove(oldest),
             _ => None,
         };
-        let watched = WatchedTransaction { waiter, since: now, next_look: now, next_fence: now + FENCE_INTERVAL };
+        let watched = WatchedTransaction { guard, since: now, next_look: now, next_fence: now + FENCE_INTERVAL };
         state.watched.insert(id, watched);
         state.looks.insert((now, id));
         state.arrivals.insert((now, id));
         drop(state);
         drop(evicted);
         self.inserted.notify_one();
-        true
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        self.state.lock().watched.len()
     }
 
     fn contains(&self, id: TransactionId) -> bool {
@@ -219,13 +166,13 @@ impl<W: VerdictWaiter> WatchList<W> {
         let mut due = Vec::new();
         let mut state = self.state.lock();
         let WatchListState { watched, looks, .. } = &mut *state;
-        while let Some((_, id)) = looks.first().copied().filter(|(next_look, _)| *next_look <= now + W::LOOKAHEAD) {
+        while let Some((_, id)) = looks.first().copied().filter(|(next_look, _)| *next_look <= now) {
             looks.pop_first();
             due.push(id);
         }
         for &id in &due {
             let watched = watched.get_mut(&id).expect("only watched transactions have a look");
-            watched.next_look = now + ((now - watched.since) / 4).clamp(W::PAUSES.0, MAX_LOOK_INTERVAL);
+            watched.next_look = now + ((now - watched.since) / 4).clamp(LOOK_PAUSE, MAX_LOOK_INTERVAL);
             looks.insert((watched.next_look, id));
         }
         due
@@ -238,14 +185,14 @@ impl<W: VerdictWaiter> WatchList<W> {
     fn take_due_fences(&self, due_at: Option<Instant>) -> Vec<(TransactionId, String)> {
         let (now, mut state) = (clock::instant(), self.state.lock());
         let due = state.watched.iter_mut().filter(|(_, watched)| due_at.is_none_or(|time| watched.next_fence <= time));
-        let schedule = |(id, watched): (&TransactionId, &mut WatchedTransaction<W>)| {
+        let schedule = |(id, watched): (&TransactionId, &mut WatchedTransaction)| {
             watched.next_fence = now + ((now - watched.since) / 2).clamp(FENCE_INTERVAL, MAX_FENCE_INTERVAL);
-            (*id, watched.waiter.topic().to_owned())
+            (*id, watched.guard.topic().to_owned())
         };
         due.map(schedule).collect()
     }
 
-    fn remove(&self, id: TransactionId) -> Option<W> {
+    fn remove(&self, id: TransactionId) -> Option<UncommittedMessageGuard> {
         self.state.lock().remove(id)
     }
 
@@ -261,19 +208,14 @@ impl<W: VerdictWaiter> WatchList<W> {
 }
 
 /// Finds the verdicts for the transactions of a [`WatchList`].
-pub(crate) struct MarkerWatcher<W = UncommittedMessageGuard> {
-    list: Arc<WatchList<W>>,
+#[derive(Clone)]
+pub(crate) struct MarkerWatcher {
+    list: Arc<WatchList>,
     markers: MarkerStore,
 }
 
-impl<W> Clone for MarkerWatcher<W> {
-    fn clone(&self) -> Self {
-        Self { list: self.list.clone(), markers: self.markers.clone() }
-    }
-}
-
-impl<W: VerdictWaiter> MarkerWatcher<W> {
-    pub(crate) fn new(list: Arc<WatchList<W>>, markers: &MarkerStore) -> Self {
+impl MarkerWatcher {
+    pub(crate) fn new(list: Arc<WatchList>, markers: &MarkerStore) -> Self {
         Self { list, markers: markers.clone() }
     }
 
@@ -283,7 +225,7 @@ impl<W: VerdictWaiter> MarkerWatcher<W> {
             let drained = async {
                 self.fence_all().await;
                 while !self.list.is_empty() {
-                    sleep(W::PAUSES.0).await;
+                    sleep(LOOK_PAUSE).await;
                 }
             };
             let _ = timeout(SHUTDOWN_TIMEOUT, drained).await;
@@ -296,7 +238,6 @@ impl<W: VerdictWaiter> MarkerWatcher<W> {
     }
 
     async fn look_repeatedly(&self) {
-        let mut pause = W::PAUSES.0;
         let mut pause_start = Instant::now();
         loop {
             let inserted = self.list.inserted.notified();
@@ -308,14 +249,11 @@ impl<W: VerdictWaiter> MarkerWatcher<W> {
                 }
             }
             // A transaction needs a moment to commit, and more markers gather for one query.
-            sleep_until(pause_start + pause).await;
+            sleep_until(pause_start + LOOK_PAUSE).await;
             pause_start = Instant::now();
-            match self.look().await {
-                Ok(rows) => pause = (PAUSE_PER_ROW * rows).clamp(W::PAUSES.0, W::PAUSES.1),
-                Err(error) => {
-                    tracing::warn!(%error, "markers could not be read, so the messages of committed transactions wait");
-                    sleep(RETRY_DELAY).await;
-                }
+            if let Err(error) = self.look().await {
+                tracing::warn!(%error, "markers could not be read, so the messages of committed transactions wait");
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -327,23 +265,18 @@ impl<W: VerdictWaiter> MarkerWatcher<W> {
         }
     }
 
-    /// Looks for the rows that are due, and settles the transaction of each one that it finds. Returns their number.
-    pub(crate) async fn look(&self) -> Result<u32, DatabaseError> {
+    /// Looks for the rows that are due, and settles the transaction of each one that it finds.
+    pub(crate) async fn look(&self) -> Result<(), DatabaseError> {
         let due = self.list.take_due(clock::instant());
         if due.is_empty() {
-            return Ok(0);
+            return Ok(());
         }
-        let began = Instant::now();
-        let mut rows = 0;
         for (id, state) in with_timeout(self.markers.confirmed_states(&due)).await? {
-            let Some(waiter) = self.list.remove(id) else { continue };
-            // The mode does not matter: a waiter knows whether its message is in the outbox.
-            waiter.settle(decision::verdict_for(MarkerRow { state, ..MarkerRow::COMMITTED })).await;
-            rows += 1;
+            if let Some(guard) = self.list.remove(id) {
+                settle(guard, decision::verdict_for(state)).await;
+            }
         }
-        self.list.reads.count.add_one();
-        self.list.reads.micros.add(began.elapsed().as_micros() as u64);
-        Ok(rows)
+        Ok(())
     }
 
     pub(crate) async fn fence_all(&self) {
@@ -352,8 +285,9 @@ impl<W: VerdictWaiter> MarkerWatcher<W> {
 
     /// Tries to insert the tombstones that are due at this time, or all. The next look finds them.
     async fn fence(&self, due_at: Option<Instant>) {
-        let due = stream::iter(self.list.take_due_fences(due_at));
-        due.for_each_concurrent(usize::from(W::CONCURRENT_FENCES), |(id, topic)| self.fence_one(id, topic)).await;
+        for (id, topic) in self.list.take_due_fences(due_at) {
+            self.fence_one(id, topic).await;
+        }
     }
 
     async fn fence_one(&self, id: TransactionId, topic: String) {
@@ -373,8 +307,8 @@ impl<W: VerdictWaiter> MarkerWatcher<W> {
 
     /// Stops watching a transaction that will never have a row. Its checks count from now on, so the broker parks it.
     async fn leave_to_checkback(&self, id: TransactionId) {
-        let Some(waiter) = self.list.remove(id) else { return };
+        let Some(guard) = self.list.remove(id) else { return };
         tracing::warn!(%id, "outcome in doubt: the transaction is older than the horizon, so its missing marker proves nothing");
-        waiter.settle(Verdict::Unknown).await;
+        settle(guard, Verdict::Unknown).await;
     }
 }

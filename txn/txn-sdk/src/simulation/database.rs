@@ -1,6 +1,7 @@
 //! Wraps a real database for simulations. The SDK's own statements, locks and commits run unchanged. An observer sees
-//! each step of the user's transactions, and may fail it or lose its response. Each call to the database blocks until
-//! it is done, so the simulation never sees one half-way. The exception is a begin: see [`is_beginning_transaction`].
+//! each step of the user's and the relay's transactions, and may fail it or lose its response. Each call to the database
+//! blocks until it is done, so the simulation never sees one half-way. The exception is a begin: see
+//! [`is_beginning_transaction`].
 //!
 //! The database outlives simulated processes. The open transactions of a crashed process are rolled back.
 
@@ -26,7 +27,9 @@ use crate::database::{
 pub enum TransactionStep {
     /// The transaction begins.
     Begin,
-    /// The marker row is inserted.
+    /// A relay deletes the rows of its batch. This is the first step of its transaction that an observer sees.
+    OutboxDelete,
+    /// The markers are inserted, or the rows of the outbox.
     Marker,
     /// The inbox row is inserted.
     InboxRow,
@@ -63,13 +66,14 @@ pub struct ObservedDatabase<D: Database> {
 pub struct ObservedTx<D: Database> {
     slot: Arc<OpenDbTransactionCell>,
     session: Session,
-    /// Watches the steps of the user's transactions. `None` for the SDK's own.
-    observer: Option<Arc<dyn StepObserver>>,
+    observer: Arc<dyn StepObserver>,
+    /// The transaction is the user's, or a relay's batch.
+    is_observed: bool,
     database: PhantomData<D>,
 }
 
 impl<D: Database> ObservedDatabase<D> {
-    /// Wraps a database, so that `observer` sees each step of the user's transactions.
+    /// Wraps a database, so that `observer` sees each step of the user's and the relay's transactions.
     pub fn new(database: D, observer: Arc<dyn StepObserver>) -> Self {
         Self { database, observer, open: Arc::default() }
     }
@@ -153,17 +157,17 @@ impl<D: Database> ObservedTx<D> {
     }
 
     async fn before(&self, step: TransactionStep) -> Result<(), DatabaseError> {
-        match &self.observer {
-            Some(observer) => observer.before(step).await.map_err(|InjectedFailure| injected_error()),
-            None => Ok(()),
+        if self.is_observed {
+            self.observer.before(step).await.map_err(|InjectedFailure| injected_error())?;
         }
+        Ok(())
     }
 
     async fn after(&self, step: TransactionStep) -> Result<(), DatabaseError> {
-        match &self.observer {
-            Some(observer) => observer.after(step).await.map_err(|InjectedFailure| injected_error()),
-            None => Ok(()),
+        if self.is_observed {
+            self.observer.after(step).await.map_err(|InjectedFailure| injected_error())?;
         }
+        Ok(())
     }
 }
 
@@ -189,9 +193,9 @@ impl<D: Database> DatabaseAdapter for ObservedDatabase<D> {
         begin: SqlFuture<'a, ConnectionLease>,
     ) -> SqlFuture<'a, SqlTransaction> {
         Box::pin(async move {
-            let observer = (purpose == SqlTransactionPurpose::User).then(|| self.observer.clone());
-            if let Some(observer) = &observer {
-                observer.before(TransactionStep::Begin).await.map_err(|InjectedFailure| injected_error())?;
+            let is_observed = purpose == SqlTransactionPurpose::User;
+            if is_observed {
+                self.observer.before(TransactionStep::Begin).await.map_err(|InjectedFailure| injected_error())?;
             }
             let running = RunningBegin::start();
             // The other tasks run first, however fast the database is.
@@ -201,7 +205,8 @@ impl<D: Database> DatabaseAdapter for ObservedDatabase<D> {
             let tx = ObservedTx {
                 session: begun.session().clone(),
                 slot: Arc::new(Mutex::new(Some(begun))),
-                observer,
+                observer: self.observer.clone(),
+                is_observed,
                 database: PhantomData::<D>,
             };
             self.register(&tx.slot);
@@ -232,7 +237,14 @@ impl<D: Database> SqlExecutor for ObservedTx<D> {
 
     fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
         let step = match &request {
-            SqlRequest::Script(sql) => sql.contains("checkback_marker").then_some(TransactionStep::Marker),
+            SqlRequest::Script(sql) if sql.contains("DELETE FROM checkback_outbox WHERE") => {
+                self.is_observed = true;
+                Some(TransactionStep::OutboxDelete)
+            }
+            SqlRequest::Script(sql) => {
+                let publishes = sql.contains("checkback_marker") || sql.contains("INSERT INTO checkback_outbox (");
+                publishes.then_some(TransactionStep::Marker)
+            }
             SqlRequest::Statement(sql, _) => {
                 sql.contains("INSERT INTO checkback_inbox (").then_some(TransactionStep::InboxRow)
             }

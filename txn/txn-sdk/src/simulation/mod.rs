@@ -12,13 +12,12 @@ use tokio::sync::Mutex;
 pub use crate::cleanup::RowCleaner;
 pub use crate::clock::simulated::{SimulatedTime, set_time};
 use crate::database::{Database, DatabaseError, SdkPool, UserTransaction};
-use crate::decision::MarkerRow;
 use crate::id::TransactionId;
 use crate::marker::{MarkerOptions, MarkerStore};
-use crate::outbox::OutboxOptions;
+use crate::outbox::PublishMode;
 use crate::producer::simulated_transport::Producer;
 pub use crate::producer::simulated_transport::{SimulatedBroker, StepFuture};
-use crate::producer::{MarkerWatcher, Relay, Transaction, TxnError, TxnProducer};
+use crate::producer::{MarkerWatcher, OutboxRelay, Transaction, TxnError, TxnProducer};
 use crate::tables::{
     marker::MarkerGroupAndTopic,
     writes::{self, MarkerInsert, SdkWrite},
@@ -38,8 +37,7 @@ pub async fn begin<D: Database>(
     marker: Option<(TransactionId, MarkerGroupAndTopic<'_>)>,
 ) -> Result<Transaction<D>, TxnError> {
     let pool = SdkPool::new(database).map_err(TxnError::Database)?;
-    let marker =
-        marker.map(|(id, owner)| MarkerInsert { id, owner, row: MarkerRow::COMMITTED, keys: "", database: None });
+    let marker = marker.map(|(id, owner)| MarkerInsert { id, owner, keys: "", database: None });
     let first = writes::statements(pool.engine(), marker.map(SdkWrite::Marker).as_slice());
     Ok(Transaction::for_handler(Box::pin(UserTransaction::begin(&pool, &first)).await?, None))
 }
@@ -62,17 +60,17 @@ impl<D: Database> TxnProducer<D> {
         topics: &[&str],
         database: D,
         options: MarkerOptions,
-        outbox: Option<OutboxOptions>,
+        mode: PublishMode,
     ) -> Result<Self, DatabaseError> {
         let producer = Producer::Simulated { group: group.to_owned(), broker };
-        Self::with_transport(producer, topics.iter().map(|topic| (*topic).to_owned()), database, options, outbox).await
+        Self::with_transport(producer, topics.iter().map(|topic| (*topic).to_owned()), database, options, mode).await
     }
 
     /// Returns the producer's background tasks, which the simulation runs step by step.
     pub fn background_tasks(&self) -> BackgroundTasks {
         BackgroundTasks {
             cleaner: Arc::new(Mutex::new(cleaner(self.checker()))),
-            relay: Arc::new(Mutex::new(self.new_relay())),
+            relay: self.new_relay().map(|relay| Arc::new(Mutex::new(relay))),
             watcher: self.new_watcher(),
         }
     }
@@ -96,7 +94,7 @@ impl<D: Database> TxnProducer<D> {
 #[derive(Clone)]
 pub struct BackgroundTasks {
     cleaner: Arc<Mutex<RowCleaner>>,
-    relay: Arc<Mutex<Relay>>,
+    relay: Option<Arc<Mutex<OutboxRelay>>>,
     watcher: MarkerWatcher,
 }
 
@@ -127,15 +125,15 @@ impl BackgroundTasks {
         self.watcher.fence_all().await;
     }
 
-    /// Runs one pass of the relay. True: there is more to do at once.
+    /// Runs one pass of the relay, without a lease. True: it has published a row. A producer without the outbox has no relay.
     ///
     /// # Errors
     ///
-    /// Fails if the outbox or its lease cannot be read or written, or the synchronous standby is unavailable.
+    /// Fails if the outbox cannot be read or written, or the synchronous standby is unavailable.
     pub async fn run_relay(&self) -> Result<bool, DatabaseError> {
-        match self.relay.try_lock() {
-            Ok(mut relay) => relay.run_once().await,
-            Err(_) => Ok(false),
+        match self.relay.as_ref().map(|relay| relay.try_lock()) {
+            Some(Ok(relay)) => relay.run_once().await,
+            _ => Ok(false),
         }
     }
 }

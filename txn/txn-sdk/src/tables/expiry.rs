@@ -18,6 +18,8 @@ pub(super) enum AgeColumn {
     TransactionId,
     CreatedMillis,
     UpdatedHour,
+    /// A DATETIME of MySQL. It is read as UTC, so a session's time zone shifts the row's age by some hours.
+    UpdatedAt,
 }
 
 impl AgeColumn {
@@ -26,6 +28,7 @@ impl AgeColumn {
             Self::TransactionId => "tx_id",
             Self::CreatedMillis => "created_ms",
             Self::UpdatedHour => "updated_hour",
+            Self::UpdatedAt => "updated_at",
         }
     }
 
@@ -34,15 +37,26 @@ impl AgeColumn {
             Self::TransactionId => engine.bytes_literal(TransactionId::lower_bound(time)),
             Self::CreatedMillis => time.0.to_string(),
             Self::UpdatedHour => (time.0 / HOUR_MS).to_string(),
+            Self::UpdatedAt => format!("TIMESTAMPADD(SECOND, {}, TIMESTAMP '1970-01-01 00:00:00')", time.0 / 1000),
         }
     }
 
-    /// Returns the millisecond or the hour that a row's value stands for.
+    /// Returns the expression that [`Self::read`] reads as the column `age`.
+    fn selected(self, engine: Engine) -> String {
+        match self {
+            Self::TransactionId | Self::CreatedMillis => self.name().to_owned(),
+            Self::UpdatedHour => engine.to_number(self.name()),
+            Self::UpdatedAt => "TIMESTAMPDIFF(SECOND, '1970-01-01', updated_at)".to_owned(),
+        }
+    }
+
+    /// Returns the span that a row's value stands for.
     fn read(self, row: &SqlRow) -> Result<Range<UnixMillis>, DatabaseError> {
         let (start, length) = match self {
-            Self::TransactionId => (TransactionId::time_in(&row.bytes(self.name())?).0, 1),
-            Self::CreatedMillis => (row.number(self.name())?, 1),
-            Self::UpdatedHour => (row.number(self.name())? * HOUR_MS, HOUR_MS),
+            Self::TransactionId => (TransactionId::time_in(&row.bytes("age")?).0, 1),
+            Self::CreatedMillis => (row.number("age")?, 1),
+            Self::UpdatedHour => (row.number("age")? * HOUR_MS, HOUR_MS),
+            Self::UpdatedAt => (row.number("age")? * 1000, 1000),
         };
         Ok(UnixMillis(start)..UnixMillis(start + length))
     }
@@ -80,7 +94,8 @@ impl ExpiringRows {
         skipped: u64,
     ) -> Result<Option<Range<UnixMillis>>, DatabaseError> {
         let sql = format!(
-            "SELECT {age} FROM {} WHERE {} ORDER BY {age} LIMIT 1 OFFSET {skipped}",
+            "SELECT {} AS age FROM {} WHERE {} ORDER BY {age} LIMIT 1 OFFSET {skipped}",
+            self.age.selected(tx.engine()),
             with_index(tx.engine(), self.table, self.index),
             self.is_within(tx.engine(), span),
             age = self.age.name()
@@ -127,9 +142,13 @@ pub(super) fn with_index(engine: Engine, table: &str, index: Option<&str>) -> St
     }
 }
 
-/// Runs a statement that must follow an index and stop at its limit. With stale statistics, PostgreSQL would sort all old rows.
-pub(super) fn run_on_index<'t>(tx: &'t mut dyn SqlExecutor, sql: &str) -> SqlFuture<'t, SqlOutput> {
+/// Prepares a statement that must follow an index and stop at its limit. With stale statistics, PostgreSQL would sort all rows.
+pub(super) fn on_index(engine: Engine, sql: &str) -> String {
     const SETTINGS: &str = "SET LOCAL enable_sort = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off; SET LOCAL bytea_output = 'hex';";
-    let settings = if tx.engine() == Engine::Postgres { SETTINGS } else { "" };
-    tx.run_script(format!("{settings}{sql}"))
+    let settings = if engine == Engine::Postgres { SETTINGS } else { "" };
+    format!("{settings}{sql}")
+}
+
+pub(super) fn run_on_index<'t>(tx: &'t mut dyn SqlExecutor, sql: &str) -> SqlFuture<'t, SqlOutput> {
+    tx.run_script(on_index(tx.engine(), sql))
 }

@@ -4,33 +4,18 @@
 use std::{collections::HashMap, time::Duration};
 
 use mq_protocol::ids::UnixMillis;
-use sha2::{Digest, Sha256};
 
 use super::expiry::{AgeColumn, ExpiringRows, run_on_index, with_index};
+use super::{GroupId, name_hash};
 use crate::clock;
 use crate::database::{DatabaseError, Engine, Query, SqlExecutor, SqlRow};
 
 const COLUMNS: &str = "subscription_id, created_ms, born_ms, row_key, message_id";
 const AGE_INDEX: Option<&str> = Some("checkback_inbox_age");
 
-/// A hash of a consumer group's name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct GroupId(i64);
-
 /// The hashes of a group and a topic. If two names collide, they share their horizon and retention, but no row.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SubscriptionId(pub(crate) i64);
-
-fn name_hash(name: &[u8]) -> i64 {
-    let digest = Sha256::digest(name);
-    u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]).into()
-}
-
-impl GroupId {
-    pub(crate) fn of(group: impl AsRef<[u8]>) -> Self {
-        Self(name_hash(group.as_ref()) & 0x7fff_ffff)
-    }
-}
 
 impl SubscriptionId {
     pub(crate) fn of(group: &str, topic: &str) -> Self {

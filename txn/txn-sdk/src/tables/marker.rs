@@ -2,12 +2,13 @@
 
 use mq_protocol::ids::UnixMillis;
 
+use super::GroupId;
 use super::expiry::{AgeColumn, ExpiringRows, STEP_ROWS, run_on_index};
 use crate::database::{DatabaseError, Engine, POSTGRES_EPOCH, PrimaryEpoch, Query, SdkPool, SqlExecutor, SqlRow};
-use crate::decision::MarkerRow;
+use crate::decision::MarkerState;
 use crate::id::{DatabaseId, TransactionId};
 
-/// The group and topic in a marker's row. They are for people who read the table. The id alone is the key.
+/// The group and topic in a marker's row. The clean-up and `compare` use them. The id alone is the key.
 #[derive(Clone, Copy, Debug)]
 pub struct MarkerGroupAndTopic<'o> {
     /// The producer group.
@@ -28,7 +29,7 @@ pub struct CommittedMarker {
 }
 
 pub(crate) struct MarkerLookup {
-    pub(crate) row: Option<MarkerRow>,
+    pub(crate) row: Option<MarkerState>,
     /// The group's markers from before this time may have been deleted.
     pub(crate) horizon: UnixMillis,
 }
@@ -39,11 +40,13 @@ pub(crate) async fn select(
     group: &str,
     id: TransactionId,
 ) -> Result<Option<MarkerLookup>, DatabaseError> {
-    let sql = "
-        SELECT c.horizon_ms, m.state, m.mode FROM checkback_cleaned c LEFT JOIN checkback_marker m ON m.tx_id = ?
-        WHERE c.producer_group = ?";
+    let sql = format!(
+        "SELECT c.horizon_ms, {} AS state FROM checkback_cleaned c LEFT JOIN checkback_marker m ON m.tx_id = ?
+        WHERE c.producer_group = ?",
+        tx.engine().to_number("m.state")
+    );
     let found = Query::new(sql).bytes(id.as_bytes()).bytes(group).run(tx).await?;
-    let row = found.number("state")?.zip(found.number("mode")?).map(|(state, mode)| MarkerRow { state, mode });
+    let row = found.number("state")?.map(MarkerState);
     Ok(found.number("horizon_ms")?.map(|horizon| MarkerLookup { row, horizon: UnixMillis(horizon) }))
 }
 
@@ -79,28 +82,29 @@ pub(crate) async fn insert_tombstone(
         }
         engine => engine.is_durable(),
     };
-    let MarkerRow { state, mode } = MarkerRow::TOMBSTONE;
     let query = Query::new(format!(
-        "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms)
-        SELECT ?, ?, ?, {state}, {mode}, ? {} WHERE {is_durable} {}",
+        "INSERT INTO checkback_marker (group_id, state, tx_id, topic) SELECT ?, {}, ?, ? {} WHERE {is_durable} {}",
+        MarkerState::TOMBSTONE.0,
         if tx.engine() == Engine::MySql { "FROM DUAL" } else { "" },
         tx.engine().on_conflict_skip("tx_id")
     ));
-    Ok(query.bytes(id.as_bytes()).text(owner.group).text(owner.topic).number(id.born().0).insert(tx).await? == 1)
+    Ok(query.number(GroupId::of(owner.group).0).bytes(id.as_bytes()).text(owner.topic).insert(tx).await? == 1)
 }
 
 /// Returns the `state` of those transactions that have a row.
 pub(crate) async fn select_states(
     tx: &mut dyn SqlExecutor,
     ids: &[TransactionId],
-) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
-    let sql = format!("SELECT tx_id, state FROM checkback_marker WHERE tx_id IN ({})", id_list(tx.engine(), ids));
+) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
+    let state = tx.engine().to_number("state");
+    let ids = id_list(tx.engine(), ids);
+    let sql = format!("SELECT tx_id, {state} AS state FROM checkback_marker WHERE tx_id IN ({ids})");
     read_states(&tx.run_script(sql).await?.rows)
 }
 
 /// States, with what their query has read about its server.
 pub(crate) struct PrimaryStates {
-    pub(crate) states: Vec<(TransactionId, i64)>,
+    pub(crate) states: Vec<(TransactionId, MarkerState)>,
     pub(crate) database: Option<DatabaseId>,
     pub(crate) epoch: Option<PrimaryEpoch>,
 }
@@ -111,7 +115,7 @@ pub(crate) async fn select_states_on_postgres(
     ids: &[TransactionId],
 ) -> Result<Option<PrimaryStates>, DatabaseError> {
     let sql = format!(
-        "SELECT tx_id, state, coalesce((SELECT id FROM checkback_database), '') AS database,
+        "SELECT tx_id, state::bigint, coalesce((SELECT id FROM checkback_database), '') AS database,
             CASE WHEN current_setting('synchronous_standby_names') <> '' THEN {POSTGRES_EPOCH} END AS epoch
         FROM checkback_marker WHERE tx_id IN ({}) AND NOT pg_is_in_recovery()",
         id_list(Engine::Postgres, ids)
@@ -129,10 +133,10 @@ fn id_list(engine: Engine, ids: &[TransactionId]) -> String {
     Vec::from_iter(ids.iter().map(|id| engine.bytes_literal(id.as_bytes()))).join(", ")
 }
 
-fn read_states(rows: &[SqlRow]) -> Result<Vec<(TransactionId, i64)>, DatabaseError> {
+fn read_states(rows: &[SqlRow]) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
     let mut states = Vec::new();
     for row in rows {
-        let state = row.number("state")?;
+        let state = MarkerState(row.number("state")?);
         states.extend(TransactionId::try_from(&*row.bytes("tx_id")?).map(|id| (id, state)));
     }
     Ok(states)
@@ -140,24 +144,15 @@ fn read_states(rows: &[SqlRow]) -> Result<Vec<(TransactionId, i64)>, DatabaseErr
 
 /// Returns when the last transaction of any group began.
 pub(crate) async fn select_newest(tx: &mut dyn SqlExecutor) -> Result<Option<UnixMillis>, DatabaseError> {
-    let query = Query::new("SELECT created_ms FROM checkback_marker ORDER BY tx_id DESC LIMIT 1");
-    Ok(query.run(tx).await?.number("created_ms")?.map(UnixMillis))
+    let newest = Query::new("SELECT tx_id FROM checkback_marker ORDER BY tx_id DESC LIMIT 1").run(tx).await?.rows.pop();
+    newest.map(|row| Ok(TransactionId::time_in(&row.bytes("tx_id")?))).transpose()
 }
 
-/// Converts a column of text, because MySQL's collation treats names that differ only in case as equal.
-fn as_bytes(engine: Engine, column: &str) -> String {
-    match engine {
-        Engine::Sqlite => format!("CAST({column} AS BLOB)"),
-        Engine::MySql => format!("CAST({column} AS BINARY)"),
-        Engine::Postgres => format!("convert_to({column}, 'UTF8')"),
-    }
+fn has_group_and_state(group: &str, state: MarkerState) -> String {
+    format!("group_id = {} AND state = {}", GroupId::of(group).0, state.0)
 }
 
-fn has_group_and_state(engine: Engine, group: &str, row: MarkerRow) -> String {
-    format!("{} = {} AND state = {}", as_bytes(engine, "producer_group"), engine.bytes_literal(group), row.state)
-}
-
-/// Lists the markers with half messages that began within `born`, oldest first. It stops once it has more than `limit`.
+/// Lists the markers of the transactions that began within `born`, oldest first. It stops once it has more than `limit`.
 pub(crate) async fn list_committed(
     tx: &mut dyn SqlExecutor,
     group: &str,
@@ -166,10 +161,9 @@ pub(crate) async fn list_committed(
 ) -> Result<Vec<CommittedMarker>, DatabaseError> {
     let sql = format!(
         "SELECT tx_id, {} AS topic, message_keys FROM checkback_marker
-        WHERE {} AND mode = {} AND tx_id > ? AND tx_id < ? ORDER BY tx_id LIMIT 10000",
-        as_bytes(tx.engine(), "topic"),
-        has_group_and_state(tx.engine(), group, MarkerRow::COMMITTED),
-        MarkerRow::COMMITTED.mode
+        WHERE {} AND tx_id > ? AND tx_id < ? ORDER BY tx_id LIMIT 10000",
+        tx.engine().to_bytes("topic"),
+        has_group_and_state(group, MarkerState::COMMITTED)
     );
     let mut after = TransactionId::lower_bound(born.start).to_vec();
     let mut markers = Vec::new();
@@ -180,8 +174,8 @@ pub(crate) async fn list_committed(
         }
         for row in page {
             after = row.bytes("tx_id")?;
-            let topic = String::from_utf8_lossy(&row.bytes("topic")?).into_owned();
-            let keys = String::from_utf8_lossy(&row.bytes("message_keys")?).into_owned();
+            let topic = row.lossy_text("topic")?;
+            let keys = row.lossy_text("message_keys")?;
             // No checkback has ever published a message for a key that is no transaction id.
             markers.extend(TransactionId::try_from(&*after).map(|id| CommittedMarker { id, topic, keys }));
         }
@@ -199,17 +193,17 @@ pub(crate) async fn find_tombstone(
     let mut below = TransactionId::lower_bound(before).to_vec();
     loop {
         let sql = format!(
-            "SELECT tx_id, CASE WHEN {} THEN created_ms END AS tombstone_ms FROM checkback_marker
+            "SELECT tx_id, CASE WHEN {} THEN tx_id END AS tombstone FROM checkback_marker
             WHERE tx_id < {} ORDER BY tx_id DESC LIMIT {STEP_ROWS}",
-            has_group_and_state(tx.engine(), group, MarkerRow::TOMBSTONE),
+            has_group_and_state(group, MarkerState::TOMBSTONE),
             tx.engine().bytes_literal(&below)
         );
         let page = run_on_index(tx, &sql).await?.rows;
         let Some(last) = page.last() else { return Ok(None) };
         below = last.bytes("tx_id")?;
         for row in page {
-            match row.optional_number("tombstone_ms")? {
-                Some(time) if skipped == 0 => return Ok(Some(UnixMillis(time))),
+            match row.optional_bytes("tombstone")? {
+                Some(id) if skipped == 0 => return Ok(Some(TransactionId::time_in(&id))),
                 Some(_) => skipped -= 1,
                 None => {}
             }
@@ -218,13 +212,13 @@ pub(crate) async fn find_tombstone(
 }
 
 /// Describes a group's markers or its tombstones.
-pub(crate) fn expiring(engine: Engine, group: &str, row: MarkerRow) -> ExpiringRows {
+pub(crate) fn expiring(group: &str, state: MarkerState) -> ExpiringRows {
     ExpiringRows {
         table: "checkback_marker",
         primary_key: "tx_id",
         index: None,
         index_prefix: None,
         age: AgeColumn::TransactionId,
-        filter: has_group_and_state(engine, group, row),
+        filter: has_group_and_state(group, state),
     }
 }

@@ -6,19 +6,18 @@
 
 use std::{collections::BTreeMap, fmt::Display};
 
-use mq_protocol::ByteString;
-
 use super::{
+    GroupId,
     expiry::HOUR_MS,
     marker::MarkerGroupAndTopic,
     order::{self, OrderKey, without_snapshot_check},
+    outbox::{self, OutboxRow},
 };
 use crate::database::Engine;
-use crate::decision::MarkerRow;
+use crate::decision::MarkerState;
 use crate::id::{DatabaseId, TransactionId};
 
-const INSERT_MARKER: &str =
-    "INSERT INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) VALUES";
+const INSERT_MARKER: &str = "INSERT INTO checkback_marker (group_id, state, tx_id, topic, message_keys) VALUES";
 /// The size of the column `message_keys`. Longer keys are cut, because only people read them.
 const MAX_MARKER_KEY_BYTES: usize = 255;
 
@@ -27,10 +26,9 @@ const MAX_MARKER_KEY_BYTES: usize = 255;
 pub(crate) struct MarkerInsert<'m> {
     pub(crate) id: TransactionId,
     pub(crate) owner: MarkerGroupAndTopic<'m>,
-    pub(crate) row: MarkerRow,
     /// The message's KEYS. They tell an operator which message a restore of the broker has lost.
     pub(crate) keys: &'m str,
-    /// The database id in the half message. In any other database the insert sets `created_ms` to NULL, and so fails.
+    /// The database id in the half message. In any other database the insert sets `group_id` to NULL, and so fails.
     pub(crate) database: Option<DatabaseId>,
 }
 
@@ -43,17 +41,6 @@ pub(crate) struct OrderLink {
     pub(crate) home: String,
 }
 
-/// A message to insert into the outbox.
-#[derive(Clone, Debug)]
-pub(crate) struct OutboxRow<'r> {
-    pub(crate) id: TransactionId,
-    pub(crate) group: &'r str,
-    pub(crate) topic: &'r str,
-    pub(crate) properties: ByteString,
-    pub(crate) body: &'r [u8],
-    pub(crate) flag: i32,
-}
-
 /// A row that the SDK writes in a transaction.
 #[derive(Clone, Debug)]
 pub(crate) enum SdkWrite<'f> {
@@ -64,8 +51,8 @@ pub(crate) enum SdkWrite<'f> {
         links: &'f [OrderLink],
         in_caller_transaction: bool,
     },
-    /// Inserts the message. Its row is there if and only if the transaction committed, so it needs no marker.
-    Message(OutboxRow<'f>),
+    /// Inserts the message into the outbox of this database. It needs no marker.
+    Outbox(&'f OutboxRow, Option<DatabaseId>),
 }
 
 /// Returns the statements for one producer's rows. The markers commit together, so only the first one checks the
@@ -73,6 +60,7 @@ pub(crate) enum SdkWrite<'f> {
 pub(crate) fn statements(engine: Engine, writes: &[SdkWrite<'_>]) -> Vec<String> {
     let mut markers = Vec::new();
     let mut last_links = BTreeMap::new();
+    let mut outbox_rows = Vec::new();
     let mut others = Vec::new();
     for write in writes {
         match write {
@@ -84,7 +72,7 @@ pub(crate) fn statements(engine: Engine, writes: &[SdkWrite<'_>]) -> Vec<String>
             SdkWrite::OrderedMarker { marker, links, .. } => {
                 others.extend(insert_ordered_marker(engine, marker, links))
             }
-            SdkWrite::Message(row) => others.push(insert_message(engine, row)),
+            SdkWrite::Outbox(row, database) => outbox_rows.push((*row, *database)),
         }
     }
     let mut statements = Vec::from_iter(markers.first().map(|first| insert_marker(engine, first, None)));
@@ -96,12 +84,17 @@ pub(crate) fn statements(engine: Engine, writes: &[SdkWrite<'_>]) -> Vec<String>
         statements.push(update_order_rows(engine, &Vec::from_iter(last_links.into_values())));
     }
     statements.extend(others);
+    // The keys are locked in sorted order, so that two commits do not deadlock. The rows of one key keep their order.
+    outbox_rows.sort_by_key(|(row, _)| row.order_key());
+    statements
+        .extend(outbox_rows.into_iter().flat_map(|(row, database)| outbox::insert_statements(engine, row, database)));
     statements
 }
 
 fn order_values(engine: Engine, marker: &MarkerInsert<'_>, OrderLink { key, home, .. }: &OrderLink) -> String {
-    let texts = [marker.owner.group, &key.topic, &key.key, home].map(|text| engine.bytes_literal(text));
-    format!("({}, {}, {})", texts.join(", "), engine.bytes_literal(marker.id.as_bytes()), marker.id.born().0 / HOUR_MS)
+    let bytes = [key.topic.as_bytes(), key.key.as_bytes(), home.as_bytes(), marker.id.as_bytes()];
+    let bytes = bytes.map(|bytes| engine.bytes_literal(bytes)).join(", ");
+    format!("({}, {bytes}, {})", GroupId::of(marker.owner.group).0, marker.id.born().0 / HOUR_MS)
 }
 
 /// Updates the locked rows by an insert, because an UPDATE of several rows might scan the table.
@@ -111,7 +104,7 @@ fn update_order_rows(engine: Engine, rows: &[String]) -> String {
         _ => "home = excluded.home, last_tx_id = excluded.last_tx_id, updated_hour = excluded.updated_hour",
     };
     let sql = format!(
-        "INSERT INTO checkback_order (producer_group, topic, order_key, home, last_tx_id, updated_hour) VALUES {} {} {assignments}",
+        "INSERT INTO checkback_order (group_id, topic, order_key, home, last_tx_id, updated_hour) VALUES {} {} {assignments}",
         rows.join(", "),
         engine.on_conflict_update(order::PRIMARY_KEY)
     );
@@ -127,9 +120,10 @@ fn insert_ordered_marker(engine: Engine, marker: &MarkerInsert<'_>, links: &[Ord
     let id = engine.bytes_literal(marker.id.as_bytes());
     let hour = marker.id.born().0 / HOUR_MS;
     let unchanged_row = |OrderLink { key, predecessor, .. }: &OrderLink| {
-        let [group, topic, key] = [marker.owner.group, &key.topic, &key.key].map(|text| engine.bytes_literal(text));
+        let GroupId(group) = GroupId::of(marker.owner.group);
+        let [topic, key] = [&key.topic, &key.key].map(|text| engine.bytes_literal(text));
         let last = engine.bytes_literal(predecessor.as_ref().map(|id| id.as_bytes().as_slice()).unwrap_or_default());
-        format!("producer_group = {group} AND topic = {topic} AND order_key = {key} AND last_tx_id = {last}")
+        format!("group_id = {group} AND topic = {topic} AND order_key = {key} AND last_tx_id = {last}")
     };
     let update = |column: &str, link: &OrderLink| {
         let home = engine.bytes_literal(&link.home);
@@ -149,18 +143,6 @@ fn insert_ordered_marker(engine: Engine, marker: &MarkerInsert<'_>, links: &[Ord
     statements.iter().map(|statement| without_snapshot_check(engine, statement)).collect()
 }
 
-fn insert_message(engine: Engine, row: &OutboxRow<'_>) -> String {
-    let values = [row.id.as_bytes(), row.group.as_bytes(), row.topic.as_bytes(), row.properties.as_bytes(), row.body];
-    let is_durable = engine.durability_conditions();
-    format!(
-        "INSERT INTO checkback_outbox (tx_id, producer_group, topic, properties, body, flag, due_ms, attempts) \
-         VALUES ({}, {flag}, 0, {attempts})",
-        values.map(|bytes| engine.bytes_literal(bytes)).join(", "),
-        flag = value_if(is_durable.first(), row.flag),
-        attempts = value_if(is_durable.get(1), 0),
-    )
-}
-
 fn insert_marker(engine: Engine, marker: &MarkerInsert<'_>, is_linked: Option<&str>) -> String {
     let values = marker_values(engine, marker);
     let database = marker.database.map(|id| engine.bytes_literal(id.as_bytes()));
@@ -171,26 +153,24 @@ fn insert_marker(engine: Engine, marker: &MarkerInsert<'_>, is_linked: Option<&s
         // The procedure has the insert below. It keeps its plan, which saves two thirds of the server's work.
         return format!("CALL checkback_mark({}, {database})", values.join(", "));
     }
-    let [id, group, topic, state, mode, born, keys] = values;
+    let [group, state, id, topic, keys] = values;
     let is_same_database = database.map(|id| format!("EXISTS (SELECT 1 FROM checkback_database WHERE id = {id})"));
     let is_durable = engine.durability_conditions();
     format!(
-        "{INSERT_MARKER} ({id}, {group}, {topic}, {state}, {mode}, {born}, {keys})",
-        topic = value_if(is_linked, topic),
+        "{INSERT_MARKER} ({group}, {state}, {id}, {topic}, {keys})",
+        group = value_if(is_same_database, group),
         state = value_if(is_durable.first(), state),
-        mode = value_if(is_durable.get(1), mode),
-        born = value_if(is_same_database, born),
+        topic = value_if(is_linked, topic),
+        keys = value_if(is_durable.get(1), keys),
     )
 }
 
-fn marker_values(engine: Engine, MarkerInsert { id, owner, row, keys, .. }: &MarkerInsert<'_>) -> [String; 7] {
+fn marker_values(engine: Engine, MarkerInsert { id, owner, keys, .. }: &MarkerInsert<'_>) -> [String; 5] {
     [
+        GroupId::of(owner.group).0.to_string(),
+        MarkerState::COMMITTED.0.to_string(),
         engine.bytes_literal(id.as_bytes()),
-        engine.text_literal(owner.group),
         engine.text_literal(owner.topic),
-        row.state.to_string(),
-        row.mode.to_string(),
-        id.born().0.to_string(),
         engine.bytes_literal(&keys.as_bytes()[..keys.len().min(MAX_MARKER_KEY_BYTES)]),
     ]
 }

@@ -16,8 +16,7 @@ use crate::{
     cancellation::dropped_after,
     databases::{DatabaseEngine, ScratchDatabase, TestPoolOptions, on_all_databases},
     fake_broker::{FakeBroker, SendBehavior},
-    outbox::with_outbox,
-    producer::{INSERT_ORDER, LONG, producer, sample},
+    producer::{INSERT_ORDER, LONG, outbox_producer, producer, sample},
 };
 
 const MARKERS: &str = "SELECT count(*) FROM checkback_marker WHERE state = 1";
@@ -117,7 +116,7 @@ async fn a_plain_commit_publishes_without_a_checkback<D: CallerDatabase>(engine:
         let receipt = tx.publish(&txn, message(key)).await.unwrap();
         let half = broker.last();
         assert_eq!(half.property(TRANSACTION_ID_PROPERTY), Some(&*receipt.transaction_id.to_string()));
-        assert_eq!(half.property("UNIQ_KEY"), receipt.message_id.as_deref());
+        assert_eq!(half.property("UNIQ_KEY"), Some(&*receipt.message_id));
     }
     assert!(broker.published().is_empty());
     tx.end(TransactionEnd::Commit).await.unwrap();
@@ -304,14 +303,14 @@ async fn sqlite_without_foreign_keys_is_rejected() {
 async fn the_outbox_keeps_committed_messages_while_the_broker_is_down<D: CallerDatabase>(engine: DatabaseEngine) {
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
     let pool = file.open::<D>().await;
-    let txn = with_outbox::<D>(&broker.address(), &file, 10).await;
+    let txn = outbox_producer(&broker, pool.clone()).await;
     broker.on_send(DOWN);
     for (key, end) in [("a", TransactionEnd::Commit), ("b", TransactionEnd::Rollback), ("c", TransactionEnd::Commit)] {
-        assert_eq!(pay(&pool, &txn, key, end).await.message_id, None, "{key} is in the outbox");
+        pay(&pool, &txn, key, end).await;
     }
     assert_eq!((file.orders().await, file.count(WAITING).await), (2, 2));
     broker.on_send(SendBehavior::Store);
-    eventually("relayed", async || equal(broker.published(), ["a", "c"])).await;
+    eventually("relayed", async || equal(broker.sorted_published(), ["a", "c"])).await;
     assert_eq!(file.count(WAITING).await, 0);
 }
 

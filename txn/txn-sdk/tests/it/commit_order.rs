@@ -30,7 +30,7 @@ on_all_databases!(
     each_key_of_a_large_commit_continues_its_own_chain,
     cleanup_deletes_only_expired_keys_of_its_group,
 );
-on_database_servers!(an_old_snapshot_never_gives_a_stale_predecessor);
+on_database_servers!(an_old_snapshot_never_gives_a_stale_predecessor, first_ordered_message_commits_at_each_isolation);
 
 fn ordered(name: &str, key: &str) -> Message {
     Message::new("ORDER_PAID", "{}").key(name.to_owned()).in_commit_order(key.to_owned())
@@ -162,6 +162,17 @@ async fn an_old_snapshot_never_gives_a_stale_predecessor<D: CallerDatabase>(engi
         Ok(_) => assert_eq!(chain(&broker), ["first", "second", "third"]),
         // A server with snapshot isolation rejects the lock.
         Err(error) => assert_eq!(chain(&broker), ["first", "second"], "{error}"),
+    }
+}
+
+/// The first one also lists its topic in `checkback_direct_topic`, which must not wait for the transaction's own locks.
+async fn first_ordered_message_commits_at_each_isolation<D: TestDatabase>(engine: DatabaseEngine) {
+    for isolation in [Isolation::Lowest, Isolation::Repeatable, Isolation::Serializable] {
+        let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
+        broker.offer("predecessors");
+        let txn = producer(&broker, file.open_isolated::<D>(isolation).await, LONG).await;
+        let paid = pay(&txn, ordered("first", "k")).await;
+        assert!(paid.is_ok(), "{isolation:?}: {paid:?}");
     }
 }
 

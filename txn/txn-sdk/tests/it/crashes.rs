@@ -3,32 +3,29 @@
 
 use std::{process::Stdio, time::Duration};
 
-use mq_test_support::eventually;
+use mq_test_support::{equal, eventually};
 use txn_sdk::{Consumer, DeliveryResult, Inbox, Msg, TxnProducer, Verdict, failpoints};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
-    fake_broker::{FakeBroker, SendBehavior},
+    fake_broker::FakeBroker,
     inbox::paid,
-    outbox,
     producer::{INSERT_ORDER, LONG, message, pay},
 };
 
 const URL: &str = "CHECKBACK_CRASH_URL";
 const BROKER: &str = "CHECKBACK_CRASH_BROKER";
-/// The child relays what lies in the outbox.
-const RELAYS: &str = "CHECKBACK_CRASH_RELAYS";
-/// The child has an outbox.
-const HAS_OUTBOX: &str = "CHECKBACK_CRASH_HAS_OUTBOX";
+/// The child commits three messages to the outbox, and relays them.
+const USES_OUTBOX: &str = "CHECKBACK_CRASH_USES_OUTBOX";
 /// The child publishes after its statement, not with the begin.
 const PUBLISHES_LAST: &str = "CHECKBACK_CRASH_PUBLISHES_LAST";
+const OUTBOX_KEYS: [&str; 3] = ["a", "b", "c"];
 
 on_all_databases!(
     rows_and_message_agree_after_each_crash(smoke = true),
     publish_after_the_statements_follows_the_rows_after_each_crash,
     one_effect_after_each_crash,
-    a_relay_that_dies_delivers_nothing_twice,
-    outbox_message_follows_its_rows_after_each_crash,
+    committed_outbox_rows_are_published_once_after_each_crash,
     children(smoke = true),
 );
 
@@ -52,22 +49,22 @@ async fn packets<D: TestDatabase>(database: D) -> DeliveryResult {
 
 /// The child's work. As an ordinary test, without its variables, it does nothing.
 async fn children<D: TestDatabase>(engine: DatabaseEngine) {
-    if std::env::var_os(URL).is_none() {
-        return;
-    }
-    let url = || std::env::var(URL).unwrap();
+    let Ok(url) = std::env::var(URL) else { return };
     failpoints::arm();
-    let database = ScratchDatabase::at(engine, url()).await.open::<D>().await;
+    let database = ScratchDatabase::at(engine, url).await.open::<D>().await;
     match std::env::var(BROKER) {
-        Ok(name_servers) if std::env::var_os(RELAYS).is_some() => {
-            let _relays = outbox::with_outbox::<D>(&name_servers, &ScratchDatabase::at(engine, url()).await, 10).await;
+        Ok(name_servers) if std::env::var_os(USES_OUTBOX).is_some() => {
+            let txn = producer(&name_servers, database).outbox().build().await.unwrap();
+            let mut tx = txn.begin().await.unwrap();
+            for key in OUTBOX_KEYS {
+                D::run(&mut tx, INSERT_ORDER).await.unwrap();
+                tx.publish(message().key(key)).unwrap();
+            }
+            tx.commit().await.unwrap();
             std::future::pending().await
         }
         Ok(name_servers) => {
-            let txn = match std::env::var_os(HAS_OUTBOX).is_some() {
-                true => outbox::with_outbox::<D>(&name_servers, &ScratchDatabase::at(engine, url()).await, 10).await,
-                false => producer(&name_servers, database).build().await.unwrap(),
-            };
+            let txn = producer(&name_servers, database).build().await.unwrap();
             if std::env::var_os(PUBLISHES_LAST).is_some() {
                 let mut tx = txn.begin().await.unwrap();
                 D::run(&mut tx, INSERT_ORDER).await.unwrap();
@@ -156,38 +153,25 @@ async fn one_effect_after_each_crash<D: TestDatabase>(engine: DatabaseEngine) {
     }
 }
 
-async fn outbox_message_follows_its_rows_after_each_crash<D: TestDatabase>(engine: DatabaseEngine) {
-    for (point, committed) in [("txn-begun", 0), ("txn-after-rows", 0), ("txn-between-commit-and-end", 1)] {
+async fn committed_outbox_rows_are_published_once_after_each_crash<D: TestDatabase>(engine: DatabaseEngine) {
+    const WAITING: &str = "SELECT count(*) FROM checkback_outbox";
+    for (point, committed, waiting) in [
+        ("txn-begun", 0, 0),
+        ("txn-after-rows", 0, 0),
+        ("outbox-after-half", 3, 3),
+        ("outbox-between-commit-and-end", 3, 0),
+    ] {
         let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-        broker.on_send(SendBehavior::Reject(mq_protocol::codes::response::SERVICE_NOT_AVAILABLE));
-        assert!(dies_with::<D>(point, &file, Some(&broker), &[(HAS_OUTBOX, "yes")]).await, "{point} was never reached");
-        let waiting = file.count("SELECT count(*) FROM checkback_outbox").await;
-        assert_eq!((file.orders().await, waiting), (committed, committed), "{point}");
-        broker.on_send(SendBehavior::Store);
-        let _fresh = outbox::with_outbox::<D>(&broker.address(), &file, 10).await;
-        eventually("published", async || broker.published().len() as i64 == committed).await;
-    }
-}
-
-async fn a_relay_that_dies_delivers_nothing_twice<D: TestDatabase>(engine: DatabaseEngine) {
-    for point in ["outbox-after-half", "outbox-between-commit-and-end"] {
-        let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-        {
-            let txn = outbox::with_outbox::<D>(&broker.address(), &file, 10).await;
-            broker.on_send(SendBehavior::Reject(mq_protocol::codes::response::SERVICE_NOT_AVAILABLE));
-            for _ in 0..3 {
-                assert_eq!(pay(&txn, message()).await.unwrap().message_id, None);
-            }
-            txn.shutdown().await;
-        }
-        broker.on_send(SendBehavior::Store);
-        assert!(dies_with::<D>(point, &file, Some(&broker), &[(RELAYS, "yes")]).await, "{point} was never reached");
-        let _fresh = outbox::with_outbox::<D>(&broker.address(), &file, 10).await;
-        eventually("relayed", async || file.count("SELECT count(*) FROM checkback_outbox").await == 0).await;
+        assert!(
+            dies_with::<D>(point, &file, Some(&broker), &[(USES_OUTBOX, "yes")]).await,
+            "{point} was never reached"
+        );
+        assert_eq!((file.orders().await, file.count(WAITING).await), (committed, waiting), "{point}");
+        let _fresh = producer(&broker.address(), file.open::<D>().await).outbox().build().await.unwrap();
+        eventually("the outbox is empty", async || equal(file.count(WAITING).await, 0)).await;
         for index in 0..broker.half_messages().len() {
             broker.settle(index).await;
         }
-        eventually("published", async || broker.published().len() >= 3).await;
-        assert_eq!((broker.published().len(), file.orders().await), (3, 3), "{point}");
+        assert_eq!(broker.sorted_published(), OUTBOX_KEYS[..committed as usize], "{point}");
     }
 }

@@ -233,10 +233,10 @@ impl ScratchDatabase {
         let user = format!("user_{:016x}", rand::random::<u64>());
         let grants = if self.engine == DatabaseEngine::Postgres {
             let schema: String = self.rows("SELECT current_schema()::text").await[0].try_get_by_index(0).unwrap();
-            // The sequence belongs to the table `orders`.
             format!(
                 "CREATE ROLE {user} LOGIN; GRANT USAGE ON SCHEMA {schema} TO {user};
-                GRANT {RIGHTS} ON ALL TABLES IN SCHEMA {schema} TO {user}; GRANT USAGE ON SEQUENCE orders_id_seq TO {user}"
+                GRANT {RIGHTS} ON ALL TABLES IN SCHEMA {schema} TO {user};
+                GRANT USAGE ON ALL SEQUENCES IN SCHEMA {schema} TO {user}"
             )
         } else {
             // `*` is every table of the current database.
@@ -302,6 +302,28 @@ impl ScratchDatabase {
 
     pub(crate) async fn orders(&self) -> i64 {
         self.count("SELECT count(*) FROM orders").await
+    }
+
+    /// Records how many rows each statement deletes from these tables of PostgreSQL.
+    pub(crate) async fn record_deletes(&self, tables: &[&str]) {
+        self.run(
+            "CREATE TABLE deletes (size bigint);
+            CREATE FUNCTION record_delete() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN INSERT INTO deletes SELECT count(*) FROM deleted; RETURN NULL; END'",
+        )
+        .await;
+        for table in tables {
+            let trigger = format!(
+                "CREATE TRIGGER record_delete AFTER DELETE ON {table} REFERENCING OLD TABLE AS deleted
+                EXECUTE FUNCTION record_delete()"
+            );
+            self.ours.execute_unprepared(&trigger).await.unwrap();
+        }
+    }
+
+    /// Returns the most rows that one statement has deleted since [`Self::record_deletes`].
+    pub(crate) async fn largest_delete(&self) -> i64 {
+        self.count("SELECT max(size) FROM deletes").await
     }
 }
 

@@ -8,7 +8,6 @@ use std::{
 };
 
 use mq_client::{ConsumeAction, ConsumeFrom, Filter, PushConsumer, ReceivedMessage};
-use mq_protocol::codes::response;
 use mq_test_support::{eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 use parking_lot::Mutex;
@@ -16,7 +15,7 @@ use txn_sdk::{CommitError, Message, TxnError, TxnProducer, TxnProducerBuilder};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
-    fake_broker::{FakeBroker, SendBehavior},
+    fake_broker::FakeBroker,
     producer::{LONG, message, pay, producer},
 };
 
@@ -150,13 +149,6 @@ async fn messages_of_a_key_appear_in_commit_order() {
     cluster.stop().await.unwrap();
 }
 
-async fn missing_capability<D: TestDatabase>(txn: &TxnProducer<D>, messages: Vec<Message>) -> &'static str {
-    match pay(txn, messages).await {
-        Err(CommitError::RolledBack(TxnError::Unsupported { capability, .. })) => capability,
-        other => panic!("expected Unsupported, got {other:?}"),
-    }
-}
-
 async fn extension_is_rejected_when_the_cluster_lacks_it<D: TestDatabase>(engine: DatabaseEngine) {
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
     let txn = producer(&broker, file.open::<D>().await, Duration::ZERO).await;
@@ -166,14 +158,10 @@ async fn extension_is_rejected_when_the_cluster_lacks_it<D: TestDatabase>(engine
         (vec![message().in_commit_order("account-7")], "predecessors"),
         (vec![message().max_checks(3)], "max-checks"),
     ] {
-        assert_eq!(missing_capability(&txn, messages).await, required);
+        match pay(&txn, messages).await {
+            Err(CommitError::RolledBack(TxnError::Unsupported { capability, .. })) => assert_eq!(capability, required),
+            other => panic!("{required}: {other:?}"),
+        }
     }
     assert_eq!((broker.half_messages().len(), file.orders().await), (0, 0));
-
-    // An outbox is no way round it, and takes no sets.
-    let outboxed = crate::outbox::with_outbox::<D>(&broker.address(), &file, 10).await;
-    assert_eq!(missing_capability(&outboxed, vec![message().max_checks(3)]).await, "max-checks");
-    broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
-    assert_eq!(missing_capability(&outboxed, vec![message(), message()]).await, "shared-verdict");
-    assert_eq!(file.count("SELECT count(*) FROM checkback_outbox").await, 0);
 }

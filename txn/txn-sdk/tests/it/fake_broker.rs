@@ -181,6 +181,12 @@ impl FakeBroker {
         state.published.iter().map(key).collect()
     }
 
+    pub(crate) fn sorted_published(&self) -> Vec<String> {
+        let mut keys = self.published();
+        keys.sort();
+        keys
+    }
+
     /// How many responses to checks have asked to restart the count of checks.
     pub(crate) fn outage_responses(&self) -> usize {
         self.0.state.lock().outage_responses
@@ -417,13 +423,6 @@ impl FakeBrokerState {
 impl StoredHalf {
     pub(crate) fn property(&self, name: &str) -> Option<&str> {
         find(self.header.properties.as_ref()?, name)
-    }
-
-    pub(crate) fn with(&self, name: &'static str, value: &'static str) -> Self {
-        let mut properties = Properties::parse(self.header.properties.as_ref().unwrap());
-        properties.set(name, value);
-        let header = SendMessage { properties: Some(properties.encode()), ..self.header.clone() };
-        Self { header, ..self.clone() }
     }
 
     pub(crate) fn without(&self, name: &str) -> Self {

@@ -436,7 +436,7 @@ async fn each_group_forgets_its_own_messages_in_its_own_time<D: TestDatabase>(en
         consumer("long", Inbox::new(file.open::<D>().await).retention(30 * DAY).delete_delay(Duration::ZERO)),
     );
     short.prepare().await.unwrap();
-    file.run("INSERT INTO checkback_marker VALUES ('0123456789abcdef', 'g', 't', 1, 0, 0, '')").await;
+    file.run("INSERT INTO checkback_marker VALUES (1, 1, '0123456789abcdef', 't', '')").await;
     for order in 0..600 {
         assert_eq!(short.deliver(paid(order)).await, DeliveryResult::Done);
     }

@@ -6,14 +6,15 @@ use mq_client::{Message, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 use mq_test_support::eventually;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
-use txn_sdk::{CheckedDatabaseOptions, Consumer, DedupeKey, DeliveryResult, Inbox, Msg, TxnChecker};
+use txn_sdk::{Consumer, DedupeKey, DeliveryResult, Inbox, Msg, RelayDatabaseOptions, TxnRelay};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
     fake_broker::FakeBroker,
-    producer::{INSERT_ORDER, LONG, message, pay, producer, sample},
+    producer::{GROUP_ID, INSERT_ORDER, LONG, message, pay, producer, sample},
 };
 
+const NO_BROKER: &str = "127.0.0.1:1";
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// The `subscription_id` of the groups `red-packet` and `b` with the topic `PAID`.
 const SUBSCRIPTION: i64 = 923_763_755_944_859_366;
@@ -26,7 +27,7 @@ on_all_databases!(
     row_stays_for_a_younger_message_with_its_business_key,
     clock_of_a_sender_cannot_push_the_horizon_ahead,
     row_stays_for_running_deliveries_after_the_horizon_is_raised,
-    checker_cleans_each_group_by_its_own_retention,
+    relay_cleans_each_group_by_its_own_retention,
 );
 on_database_servers!(cleanup_does_not_wait_for_an_open_handler, cleanup_reads_each_row_a_constant_number_of_times);
 
@@ -56,6 +57,17 @@ fn paid(days_ago: i64) -> ReceivedMessage {
 /// Makes it look as if all messages so far were handled some days earlier.
 async fn age_rows(file: &ScratchDatabase, days: i64) {
     file.run(format!("UPDATE checkback_inbox SET created_ms = created_ms - {}", days * DAY_MS).leak()).await;
+}
+
+/// Makes an inbox with two rows. The cutoff is 3.5 days before the newer one, so the older one has been due for 6.5 days.
+async fn inbox_with_a_due_row<D: TestDatabase>(engine: DatabaseEngine) -> (ScratchDatabase, Consumer<Inbox<D>>) {
+    let file = ScratchDatabase::with_orders(engine).await;
+    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
+    for days_ago in [20, 10] {
+        assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done);
+        age_rows(&file, 10).await;
+    }
+    (file, consumer)
 }
 
 #[track_caller]
@@ -111,18 +123,13 @@ mod on_one_engine {
         sqlx::PgPool,
         Postgres,
         metric_shows_for_how_long_the_oldest_row_is_due,
-        producer_and_checker_show_for_how_long_the_oldest_row_is_due,
+        producer_and_relay_show_for_how_long_the_oldest_row_is_due,
         no_statement_deletes_more_than_a_thousand_rows
     );
 }
 
 async fn cleanup_does_not_block_the_inserts_of_another_group<D: TestDatabase>(engine: DatabaseEngine) {
-    let file = ScratchDatabase::with_orders(engine).await;
-    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
-    for days_ago in [20, 10] {
-        assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done);
-        age_rows(&file, 10).await;
-    }
+    let (file, consumer) = inbox_with_a_due_row::<D>(engine).await;
     file.run("CREATE TRIGGER pause AFTER DELETE ON checkback_inbox FOR EACH ROW DO GET_LOCK(DATABASE(), 600)").await;
     let pause = file.lock("DO GET_LOCK(DATABASE(), 0)").await;
     let insert = async {
@@ -146,28 +153,19 @@ async fn no_statement_deletes_more_than_a_thousand_rows<D: TestDatabase>(engine:
     // Half of the rows share one millisecond.
     file.run(
         "INSERT INTO checkback_inbox
-        SELECT subscription_id, least(i, 2500), 1, int4send(i), NULL FROM checkback_inbox, generate_series(1, 5000) i;
-        CREATE TABLE steps (size bigint);
-        CREATE FUNCTION count_step() RETURNS trigger LANGUAGE plpgsql
-        AS 'BEGIN INSERT INTO steps SELECT count(*) FROM deleted; RETURN NULL; END';
-        CREATE TRIGGER step AFTER DELETE ON checkback_inbox REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION count_step()",
+        SELECT subscription_id, least(i, 2500), 1, int4send(i), NULL FROM checkback_inbox, generate_series(1, 5000) i",
     )
     .await;
+    file.record_deletes(&["checkback_inbox"]).await;
     assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 5000);
-    assert_eq!(file.count("SELECT max(size) FROM steps").await, 1000);
+    assert_eq!(file.largest_delete().await, 1000);
 }
 
 async fn metric_shows_for_how_long_the_oldest_row_is_due<D: TestDatabase>(engine: DatabaseEngine) {
-    let file = ScratchDatabase::with_orders(engine).await;
-    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
-    for days_ago in [20, 10] {
-        assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done);
-        age_rows(&file, 10).await;
-    }
+    let (file, consumer) = inbox_with_a_due_row::<D>(engine).await;
     let due_hours = || sample(&consumer.counters().samples(), "inbox_oldest_due_row_seconds", None) / 3600;
     let lock = file.lock("LOCK TABLE checkback_inbox IN SHARE MODE").await;
     let observation = async {
-        // The cutoff is 3.5 days before the newer row.
         eventually("the row is due for 6.5 days", async || (155..=156).contains(&due_hours())).await;
         lock.rollback().await.unwrap();
     };
@@ -177,27 +175,23 @@ async fn metric_shows_for_how_long_the_oldest_row_is_due<D: TestDatabase>(engine
 }
 
 /// It takes up to two minutes, because their first deletions wait for that long.
-async fn producer_and_checker_show_for_how_long_the_oldest_row_is_due<D: TestDatabase>(engine: DatabaseEngine) {
-    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
-    let consumer = prepared_consumer!(Inbox::new(file.open::<D>().await));
-    for days_ago in [20, 10] {
-        assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done);
-        age_rows(&file, 10).await;
-    }
+async fn producer_and_relay_show_for_how_long_the_oldest_row_is_due<D: TestDatabase>(engine: DatabaseEngine) {
+    let (file, _consumer) = inbox_with_a_due_row::<D>(engine).await;
+    let broker = FakeBroker::start().await;
     let txn = producer(&broker, file.open::<D>().await, LONG).await;
     pay(&txn, message()).await.unwrap();
-    file.run(
-        "INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour)
-        VALUES ('order-service', 't', 'key', floor(extract(epoch FROM now()) / 3600) - 10 * 24)",
-    )
-    .await;
+    let order_key = format!(
+        "INSERT INTO checkback_order (group_id, topic, order_key, updated_hour)
+        VALUES ({GROUP_ID}, 't', 'key', floor(extract(epoch FROM now()) / 3600) - 10 * 24)"
+    );
+    file.run(order_key.leak()).await;
     let _lock = file.lock("LOCK TABLE checkback_inbox, checkback_order IN SHARE MODE").await;
-    let checker =
-        Box::pin(TxnChecker::start("", file.open::<D>().await, CheckedDatabaseOptions::default())).await.unwrap();
+    let options = RelayDatabaseOptions::default();
+    let relay = Box::pin(TxnRelay::start(NO_BROKER, file.open::<D>().await, options)).await.unwrap();
 
     let order_key_hours = || sample(&txn.counters(), "txn_oldest_due_row_seconds", None) / 3600;
     eventually("the order key is due for 3 days", async || (71..=72).contains(&order_key_hours())).await;
-    let inbox_hours = || checker.databases()[0].oldest_due_row_seconds / 3600;
+    let inbox_hours = || relay.databases()[0].oldest_due_row_seconds / 3600;
     eventually("the inbox row is due for 6.5 days", async || (155..=156).contains(&inbox_hours())).await;
 }
 
@@ -282,8 +276,8 @@ async fn cleanup_does_not_wait_for_an_open_handler<D: TestDatabase>(engine: Data
     assert_eq!(file.count("SELECT count(*) FROM checkback_inbox").await, 2);
 }
 
-async fn checker_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine: DatabaseEngine) {
-    // The checker visits `a` before `b`. Either its retention or the list of groups protects `a`.
+async fn relay_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine: DatabaseEngine) {
+    // The relay visits `a` before `b`. Either its retention or the list of groups protects `a`.
     for (days_of_a, consumer_groups) in [(90, Vec::new()), (7, vec!["b".to_owned()])] {
         let file = ScratchDatabase::with_orders(engine).await;
         let database = file.open::<D>().await;
@@ -297,12 +291,12 @@ async fn checker_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine:
             }
             age_rows(&file, age_days).await;
         }
-        let options = CheckedDatabaseOptions { consumer_groups, ..Default::default() };
-        let checker = Box::pin(TxnChecker::start("", database, options)).await.unwrap();
+        let options = RelayDatabaseOptions { consumer_groups, ..Default::default() };
+        let relay = Box::pin(TxnRelay::start(NO_BROKER, database, options)).await.unwrap();
         let horizons = "SELECT subscription_id FROM checkback_inbox_horizon ORDER BY subscription_id DESC";
         eventually("a horizon is raised", async || !file.rows(horizons).await.is_empty()).await;
         assert_eq!(file.count(horizons).await, SUBSCRIPTION_OF_B);
-        checker.shutdown().await;
+        relay.shutdown().await;
     }
 }
 

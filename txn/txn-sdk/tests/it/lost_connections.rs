@@ -1,5 +1,5 @@
 //! Connections that fall silent, or stay with a server that has become read-only. Slow work is not mistaken for either.
-//! The cases that all languages share are in the tests of `txn-checker`.
+//! The cases that all languages share are in the tests of `txn-relay`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,7 @@ use txn_sdk::{CommitError, Consumer, Inbox, MarkerOptions, MarkerStore, Msg, Tra
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_database_servers},
     fake_broker::{FakeBroker, SendBehavior},
-    outbox::with_outbox,
-    producer::{INSERT_ORDER, LONG, message, pay, producer, sample},
+    producer::{INSERT_ORDER, LONG, message, outbox_producer, pay, producer, sample},
 };
 
 on_database_servers!(
@@ -126,7 +125,7 @@ async fn silence_after_the_users_own_commit_loses_no_message<D: TestDatabase>(en
 async fn cleanup_continues_after_a_silent_statement<D: TestDatabase>(engine: DatabaseEngine) {
     let (_direct, proxy, database) = proxied(engine).await;
     let markers = MarkerStore::open(database.open::<D>().await, "orders", MarkerOptions::default()).await.unwrap();
-    proxy.arm(ConnectionCutPoint::HangAt("SELECT tx_id FROM checkback_marker"));
+    proxy.arm(ConnectionCutPoint::HangAt("SELECT tx_id AS age FROM checkback_marker"));
     timeout(TIMEOUT, markers.clean(mq_client::now())).await.unwrap().unwrap_err();
     markers.clean(mq_client::now()).await.unwrap();
 }
@@ -134,7 +133,7 @@ async fn cleanup_continues_after_a_silent_statement<D: TestDatabase>(engine: Dat
 async fn relay_continues_after_a_silent_statement<D: TestDatabase>(engine: DatabaseEngine) {
     let (_direct, proxy, database) = proxied(engine).await;
     let broker = FakeBroker::start().await;
-    let txn = with_outbox::<D>(&broker.address(), &database, 10).await;
+    let txn = outbox_producer(&broker, database.open::<D>().await).await;
     broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
     pay(&txn, message()).await.unwrap();
     // The relay has locked the message's row by then.

@@ -11,9 +11,6 @@ mod at_least_once;
 mod caller_database;
 mod caller_transactions;
 mod cancellation;
-mod checker;
-#[cfg(feature = "server-tests")]
-mod checker_servers;
 mod commit_order;
 mod commits;
 #[cfg(feature = "server-tests")]
@@ -39,9 +36,13 @@ mod inbox_shards;
 mod lost_connections;
 mod markers;
 mod migrations;
+#[cfg(feature = "server-tests")]
+mod mysql_servers;
 mod network_cuts;
 mod ordered_consumer;
 mod outbox;
+mod outbox_contract;
+mod outbox_fixture;
 mod panics;
 #[cfg(feature = "server-tests")]
 mod poolers;
@@ -49,6 +50,7 @@ mod producer;
 mod publishing_handlers;
 mod recipes;
 mod redis;
+mod relay;
 mod sea_orm_savepoints;
 mod security;
 mod sharded_producer;

@@ -16,8 +16,12 @@ use txn_sdk::{
     simulation::{begin, cleaner},
 };
 
-use crate::databases::{
-    DatabaseEngine, Isolation, ScratchDatabase, TestDatabase, TestPoolOptions, on_all_databases, on_database_servers,
+use crate::{
+    databases::{
+        DatabaseEngine, Isolation, ScratchDatabase, TestDatabase, TestPoolOptions, on_all_databases,
+        on_database_servers,
+    },
+    producer::GROUP_ID,
 };
 
 const OWNER: MarkerGroupAndTopic<'static> = MarkerGroupAndTopic { group: "order-service", topic: "ORDER_PAID" };
@@ -225,26 +229,13 @@ async fn cleaned_rows_are_unknown_never_rollback<D: TestDatabase>(engine: Databa
     assert_eq!(markers.verdict(old, OWNER).await, Verdict::Commit, "still there");
 
     // More than one batch of old markers, and inbox rows of the same database, which are not the markers' to clean.
-    let (old_markers, inbox_row) = match engine {
-        DatabaseEngine::Sqlite => (
-            "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 1200)
-             INSERT INTO checkback_marker SELECT unhex(printf('00%030d', i)), 'order-service', 't', 1, 0, 0, '' FROM n",
-            "INSERT INTO checkback_inbox VALUES (1, 1, 1, 'key', NULL)",
-        ),
-        DatabaseEngine::MariaDb | DatabaseEngine::MySql => (
-            "INSERT INTO checkback_marker
-             WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40)
-             SELECT unhex(lpad(a.i * 40 + b.i, 32, '0')), 'order-service', 't', 1, 0, 0, '' FROM n a, n b WHERE a.i <= 30",
-            "INSERT INTO checkback_inbox VALUES (1, 1, 1, 'key', NULL)",
-        ),
-        DatabaseEngine::Postgres => (
-            "INSERT INTO checkback_marker
-             SELECT decode(lpad(i::text, 32, '0'), 'hex'), 'order-service', 't', 1, 0, 0, '' FROM generate_series(1, 1200) i",
-            "INSERT INTO checkback_inbox VALUES (1, 1, 1, 'key', NULL)",
-        ),
+    let id = |number: u32| match engine {
+        DatabaseEngine::Postgres => format!("decode('{number:032}', 'hex')"),
+        _ => format!("x'{number:032}'"),
     };
-    file.run(old_markers).await;
-    file.run(inbox_row).await;
+    let rows = Vec::from_iter((1..=1200).map(|number| format!("({GROUP_ID}, 1, {}, 't', '')", id(number))));
+    file.run(format!("INSERT INTO checkback_marker VALUES {}", rows.join(", ")).leak()).await;
+    file.run("INSERT INTO checkback_inbox VALUES (1, 1, 1, 'key', NULL)").await;
 
     assert_eq!(markers.clean(now()).await.unwrap(), 1 + 1200);
     assert_eq!(file.count("SELECT count(*) FROM checkback_inbox").await, 1);
@@ -271,13 +262,10 @@ async fn cleanup_does_not_wait_for_an_open_transaction<D: TestDatabase>(engine: 
 async fn order_keys_of_one_hour_are_deleted_in_several_steps<D: TestDatabase>(engine: DatabaseEngine) {
     let file = ScratchDatabase::with_orders(engine).await;
     let (markers, _) = markers::<D>(&file).await;
-    for (group, hour) in [("another", 1), (OWNER.group, 1), (OWNER.group, 2), (OWNER.group, now().0 / 3_600_000)] {
-        let group =
-            if engine == DatabaseEngine::Sqlite { format!("CAST('{group}' AS BLOB)") } else { format!("'{group}'") };
+    for (group, hour) in [(GROUP_ID + 1, 1), (GROUP_ID, 1), (GROUP_ID, 2), (GROUP_ID, now().0 / 3_600_000)] {
         let rows = Vec::from_iter((0..2500).map(|key| format!("({group}, 't', '{hour}-{key}', {hour})"))).join(", ");
         file.run(
-            format!("INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour) VALUES {rows}")
-                .leak(),
+            format!("INSERT INTO checkback_order (group_id, topic, order_key, updated_hour) VALUES {rows}").leak(),
         )
         .await;
     }
@@ -290,21 +278,17 @@ async fn no_statement_deletes_more_than_a_thousand_rows<D: TestDatabase>(engine:
     let options = MarkerOptions { tombstones: 0, ..options() };
     let markers = MarkerStore::open(file.open::<D>().await, OWNER.group, options).await.unwrap();
     // 2,500 markers and 2,500 tombstones share one millisecond, and 2,500 order keys one hour. The newest tombstone stays.
-    file.run(
+    let rows = format!(
         "INSERT INTO checkback_marker
-        SELECT decode(lpad(to_hex(i), 32, '0'), 'hex'), 'order-service', 't', 1 + i % 2, 0, 0, '' FROM generate_series(1, 5000) i;
-        INSERT INTO checkback_marker VALUES (decode(rpad('000000000001', 32, '0'), 'hex'), 'order-service', 't', 2, 0, 1, '');
-        INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour)
-        SELECT 'order-service', 't', i::text::bytea, 1 FROM generate_series(1, 2500) i;
-        CREATE TABLE steps (size bigint);
-        CREATE FUNCTION count_step() RETURNS trigger LANGUAGE plpgsql
-        AS 'BEGIN INSERT INTO steps SELECT count(*) FROM deleted; RETURN NULL; END';
-        CREATE TRIGGER step AFTER DELETE ON checkback_marker REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION count_step();
-        CREATE TRIGGER step AFTER DELETE ON checkback_order REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION count_step()",
-    )
-    .await;
+        SELECT {GROUP_ID}, 1 + i % 2, decode(lpad(to_hex(i), 32, '0'), 'hex'), 't' FROM generate_series(1, 5000) i;
+        INSERT INTO checkback_marker VALUES ({GROUP_ID}, 2, decode(rpad('000000000001', 32, '0'), 'hex'), 't');
+        INSERT INTO checkback_order (group_id, topic, order_key, updated_hour)
+        SELECT {GROUP_ID}, 't', i::text::bytea, 1 FROM generate_series(1, 2500) i"
+    );
+    file.run(rows.leak()).await;
+    file.record_deletes(&["checkback_marker", "checkback_order"]).await;
     assert_eq!(markers.clean(now()).await.unwrap(), 7500);
-    assert_eq!(file.count("SELECT max(size) FROM steps").await, 1000);
+    assert_eq!(file.largest_delete().await, 1000);
 }
 
 /// Two groups share a database and keep their rows for different times.

@@ -1,21 +1,20 @@
 //! A service that creates the SDK's tables with its own migrations, and runs as a user who may only read and write rows.
 
-use mq_protocol::{codes::response, ids::UnixMillis};
+use mq_protocol::ids::UnixMillis;
 use mq_test_support::eventually;
 use mq_testkit::process::workspace;
 use serde_json::Value;
 use sqlx::{SqlitePool, migrate::Migrator};
 use txn_sdk::{
-    Consumer, DatabaseError, DeliveryResult, Inbox, MarkerOptions, MarkerStore, Msg, Verdict,
+    Consumer, DatabaseError, DeliveryResult, Inbox, MarkerOptions, MarkerStore, Msg, OutboxTable, PublishMode, Verdict,
     migrations::{self, Migration},
 };
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
-    fake_broker::{FakeBroker, SendBehavior},
+    fake_broker::FakeBroker,
     inbox::paid,
-    outbox::with_outbox,
-    producer::{INSERT_ORDER, message, pay},
+    producer::{INSERT_ORDER, LONG, message, outbox_producer, pay, producer},
 };
 
 on_all_databases!(
@@ -67,18 +66,22 @@ async fn start<D: TestDatabase>(shop: &ScratchDatabase) -> Result<(), DatabaseEr
     Inbox::new(shop.open::<D>().await).prepare().await
 }
 
-/// Runs an ordered transaction, a checkback, the outbox, the inbox and a clean-up.
+/// Publishes an ordered message in each mode, and runs a checkback, the inbox and a clean-up.
 pub(crate) async fn use_every_table<D: TestDatabase>(shop: &ScratchDatabase) {
     let broker = FakeBroker::start().await;
     broker.offer("predecessors");
-    let txn = with_outbox::<D>(&broker.address(), shop, 10).await;
+    let database = shop.open::<D>().await;
+    let txn = producer(&broker, database.clone(), LONG).await;
     txn.registered().await.unwrap();
     pay(&txn, message().in_commit_order("order-1")).await.unwrap();
-    broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
-    pay(&txn, message()).await.unwrap();
-    broker.on_send(SendBehavior::Store);
-    eventually("both messages are published", async || broker.published().len() == 2).await;
     assert_eq!(broker.check(0).await, Verdict::Commit);
+    txn.shutdown().await;
+
+    let outbox = OutboxTable::new(&database).unwrap();
+    Box::pin(outbox.switch_topic("order-service", "ORDER_PAID", PublishMode::Outbox)).await.unwrap();
+    let txn = outbox_producer(&broker, database).await;
+    pay(&txn, message().in_commit_order("order-1")).await.unwrap();
+    eventually("both messages are published", async || broker.published().len() == 2).await;
 
     let consumer = Consumer::builder("no broker")
         .group("red-packet")

@@ -17,12 +17,13 @@ use tracing::{Dispatch, Event, field::Field, subscriber::DefaultGuard};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::{Layer, Registry};
 use txn_sdk::{
-    CheckedDatabaseOptions, Consumer, Inbox, Message, Msg, ReceivedMessage, Transaction, TxnChecker, TxnProducer,
+    Consumer, Inbox, Message, Msg, ReceivedMessage, RelayDatabaseOptions, Transaction, TxnProducer, TxnRelay,
 };
 
 use crate::at_least_once::send;
 use crate::databases::{DatabaseEngine, ScratchDatabase};
-use crate::producer::LONG;
+use crate::fake_broker::FakeBroker;
+use crate::producer::{LONG, outbox_producer};
 
 /// After 120 s, the broker would remove a silent client by itself.
 const BEFORE_EXPIRY: Duration = Duration::from_secs(100);
@@ -160,11 +161,22 @@ async fn failed_producer_fails_the_consumer_that_publishes_through_it() -> Resul
 }
 
 #[tokio::test]
-async fn failed_checker_ends_its_start() -> Result<()> {
+async fn failed_relay_fails_its_producer() -> Result<()> {
+    let broker = FakeBroker::start().await;
     let database = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
-    let options = CheckedDatabaseOptions { groups: vec!["orders".into()], create_tables: true, ..Default::default() };
+    let _logger = panic_at("the relay leads");
+    let txn = outbox_producer(&broker, database.open::<SqlitePool>().await).await;
+    eventually("the producer has failed", async || txn.begin().await.is_err()).await;
+    assert_panicked("the outbox relay", txn.begin().await);
+    Ok(())
+}
+
+#[tokio::test]
+async fn failed_relay_ends_its_start() -> Result<()> {
+    let database = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
+    let options = RelayDatabaseOptions { groups: vec!["orders".into()], create_tables: true, ..Default::default() };
     let _logger = panic_at("the database is opened");
-    let starting = TxnChecker::start("127.0.0.1:1", database.open::<SqlitePool>().await, options);
+    let starting = TxnRelay::start("127.0.0.1:1", database.open::<SqlitePool>().await, options);
     assert_panicked("the task of a database", timeout(TIMEOUT, starting).await?);
     Ok(())
 }

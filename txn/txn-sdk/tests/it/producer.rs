@@ -6,7 +6,7 @@ use mq_protocol::{codes::response, ids::UnixMillis};
 use mq_test_support::{equal, eventually};
 use txn_sdk::{
     BuildError, CommitError, CommittedMarker, MarkerList, Message, PublishReceipt, TRANSACTION_ID_PROPERTY,
-    TransactionId, TxnError, TxnProducer, Verdict,
+    TransactionId, TxnError, TxnProducer, TxnProducerBuilder, Verdict,
 };
 
 use crate::{
@@ -15,6 +15,8 @@ use crate::{
 };
 
 const DATABASE_PROPERTY: &str = mq_client::property::SDK_DATABASE;
+/// The `group_id` of the producer group `order-service`.
+pub(crate) const GROUP_ID: i64 = 1_091_791_249;
 pub(crate) const INSERT_ORDER: &str = "INSERT INTO orders (note) VALUES ('paid')";
 
 on_all_databases!(
@@ -50,15 +52,15 @@ pub(crate) async fn producer_within<D: TestDatabase>(
     database: D,
     deadline: Duration,
 ) -> TxnProducer<D> {
-    TxnProducer::builder(broker.address())
-        .group("order-service")
-        .database(database)
-        .topics(["ORDER_PAID"])
-        .deadline(deadline)
-        .send_timeout(send_timeout)
-        .build()
-        .await
-        .unwrap()
+    order_service(broker, database).deadline(deadline).send_timeout(send_timeout).build().await.unwrap()
+}
+
+pub(crate) async fn outbox_producer<D: TestDatabase>(broker: &FakeBroker, database: D) -> TxnProducer<D> {
+    order_service(broker, database).deadline(Duration::ZERO).send_timeout(LONG).outbox().build().await.unwrap()
+}
+
+fn order_service<D: TestDatabase>(broker: &FakeBroker, database: D) -> TxnProducerBuilder<D> {
+    TxnProducer::builder(broker.address()).group("order-service").database(database).topics(["ORDER_PAID"])
 }
 
 pub(crate) const LONG: Duration = Duration::from_secs(60);
@@ -94,7 +96,7 @@ async fn commit_publishes<D: TestDatabase>(engine: DatabaseEngine) {
     assert_eq!(broker.ends(0).await, [Verdict::Commit]);
     let half = broker.last();
     assert_eq!(half.property(TRANSACTION_ID_PROPERTY), Some(&*receipt.transaction_id.to_string()));
-    assert_eq!(half.property("UNIQ_KEY"), receipt.message_id.as_deref());
+    assert_eq!(half.property("UNIQ_KEY"), Some(&*receipt.message_id));
     assert_eq!(file.orders().await, 1);
     assert_eq!(broker.check(0).await, Verdict::Commit);
     let counters = txn.counters();
@@ -286,6 +288,7 @@ async fn checkback_is_unknown_at_an_instance_on_another_database<D: TestDatabase
     let another = ScratchDatabase::with_orders(engine).await;
     let wrong = producer(&broker, another.open::<D>().await, Duration::ZERO).await;
     assert_eq!(broker.check(0).await, Verdict::Unknown, "that it has no row says nothing");
+    assert_eq!(broker.outage_responses(), 1, "no check is used up");
     // As the half messages of earlier versions: then the group's databases are taken for one.
     let unnamed = broker.add_half(broker.last().without(DATABASE_PROPERTY));
     assert_eq!(broker.check(unnamed).await, Verdict::Rollback);
@@ -309,20 +312,6 @@ async fn instance_whose_database_changes_rolls_nothing_back<D: TestDatabase>(eng
     assert_eq!(broker.check(1).await, Verdict::Unknown);
     assert_eq!(broker.outage_responses(), 2, "no check is used up");
     assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 1);
-}
-
-#[tokio::test]
-async fn contract_half_of_another_database_or_of_none_waits_for_its_checker() {
-    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await);
-    let txn = producer(&broker, file.open::<sqlx::SqlitePool>().await, LONG).await;
-    txn.begin_with(message()).await.unwrap().rollback().await;
-    broker.ends(0).await;
-    let unnamed = broker.last().without(DATABASE_PROPERTY).with(mq_client::property::CHECKER_GROUP, "orders");
-    for half in [unnamed.with(DATABASE_PROPERTY, "another"), unnamed] {
-        assert_eq!(broker.check(broker.add_half(half)).await, Verdict::Unknown);
-    }
-    assert_eq!(broker.outage_responses(), 2, "no check is used up");
-    assert_eq!(file.count("SELECT count(*) FROM checkback_marker").await, 0);
 }
 
 /// A message that carries all properties of another one.

@@ -23,15 +23,14 @@ use serde_json::Value;
 use sqlx::{MySqlPool, PgPool};
 use txn_sdk::{
     BuildError, CommitError, Consumer, DatabaseError, DeliveryResult, Inbox, InboxStatus, MarkerGroupAndTopic,
-    MarkerList, MarkerOptions, MarkerStore, Msg, OutboxOptions, PublishReceipt, TransactionId, TxnError, TxnProducer,
-    Verdict,
+    MarkerList, MarkerOptions, MarkerStore, Msg, PublishReceipt, TransactionId, TxnError, TxnProducer, Verdict,
 };
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, TestPoolOptions},
     fake_broker::{FakeBroker, SendBehavior},
     inbox::paid,
-    producer::{INSERT_ORDER, LONG, message, pay, producer, sample},
+    producer::{INSERT_ORDER, LONG, message, outbox_producer, pay, producer, sample},
 };
 
 mod on_sqlx {
@@ -266,8 +265,7 @@ async fn relay_publishes_no_row_of_a_read_only_server() {
         WHERE variable_name = 'CONNECTIONS'";
     let (broker, server) = (FakeBroker::start().await, DatabaseServer::start(DatabaseKind::MariaDb, &[]).unwrap());
     let shop = ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(None)).await;
-    let txn = TxnProducer::builder(broker.address()).group(OWNER.group).topics([OWNER.topic]).send_timeout(LONG);
-    let txn = txn.database(shop.open::<MySqlPool>().await).outbox(OutboxOptions::default()).build().await.unwrap();
+    let txn = outbox_producer(&broker, shop.open::<MySqlPool>().await).await;
     broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
     txn.begin_with(message()).await.unwrap().commit().await.unwrap();
 
@@ -357,11 +355,9 @@ async fn a_connected_standby_that_hangs_confirms_no_tombstone_and_no_relayed_mes
     let database = pair.shop.open::<PgPool>().await;
     let options = MarkerOptions { deadline: Duration::ZERO, ..MarkerOptions::default() };
     let markers = MarkerStore::open(database.clone(), OWNER.group, options).await.unwrap();
-    let txn = TxnProducer::builder(broker.address()).group(OWNER.group).topics([OWNER.topic]).send_timeout(LONG);
-    let txn = txn.database(database).outbox(OutboxOptions::default()).build().await.unwrap();
+    let txn = outbox_producer(&broker, database).await;
     broker.on_send(SendBehavior::Reject(response::SERVICE_NOT_AVAILABLE));
-    let sent = pay(&txn, message()).await.unwrap();
-    assert_eq!(sent.message_id, None, "the message is in the outbox");
+    pay(&txn, message()).await.unwrap();
 
     let standby = ScratchDatabase::at(DatabaseEngine::Postgres, pair.standby.url(None)).await;
     let paused = PausedProcess::new(standby.count("SELECT pid::bigint FROM pg_stat_wal_receiver").await);

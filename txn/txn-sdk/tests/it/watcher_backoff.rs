@@ -6,7 +6,7 @@ use mq_client::{ClientError, HalfReceipt, MessageQueue, SendError};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use sqlx::SqlitePool;
 use txn_sdk::{
-    DatabaseError, MarkerOptions, Message, TxnProducer, Verdict,
+    DatabaseError, MarkerOptions, Message, PublishMode, TxnProducer, Verdict,
     simulation::{SimulatedBroker, SimulatedTime, StepFuture, set_time},
 };
 
@@ -52,7 +52,14 @@ async fn the_watcher_looks_less_often_for_an_older_marker() {
         let pool = file.open::<SqlitePool>().await;
         let broker = Arc::new(AcknowledgingBroker);
         let options = MarkerOptions::default();
-        let building = TxnProducer::simulated(broker, "order-service", &["ORDER_PAID"], pool.clone(), options, None);
+        let building = TxnProducer::simulated(
+            broker,
+            "order-service",
+            &["ORDER_PAID"],
+            pool.clone(),
+            options,
+            PublishMode::HalfMessages,
+        );
         let txn = Box::pin(building).await.unwrap();
         let tasks = txn.background_tasks();
         let commits_found_at = async |uptime_ms: u64| {
@@ -77,7 +84,14 @@ async fn the_watcher_trusts_a_tombstone_only_in_its_own_postgres_database() {
     let pool = shop.open::<sqlx::PgPool>().await;
     let broker = Arc::new(AcknowledgingBroker);
     let options = MarkerOptions::default();
-    let building = TxnProducer::simulated(broker, "order-service", &["ORDER_PAID"], pool.clone(), options, None);
+    let building = TxnProducer::simulated(
+        broker,
+        "order-service",
+        &["ORDER_PAID"],
+        pool.clone(),
+        options,
+        PublishMode::HalfMessages,
+    );
     let txn = Box::pin(building).await.unwrap();
     let tasks = txn.background_tasks();
     let mut tx = pool.begin().await.unwrap();

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mq_protocol::ByteString;
-use mq_protocol::body::CheckerRole;
 use mq_protocol::topic;
 
 use super::check::{CheckDispatcher, CheckFn, box_checker};
@@ -25,7 +24,7 @@ pub struct ProducerBuilder {
     options: ProducerOptions,
     topics: Vec<ByteString>,
     checker: Option<CheckFn>,
-    checker_role: CheckerRole,
+    uses_all_brokers: bool,
 }
 
 impl ProducerBuilder {
@@ -36,7 +35,7 @@ impl ProducerBuilder {
             options: ProducerOptions::default(),
             topics: Vec::new(),
             checker: None,
-            checker_role: CheckerRole::None,
+            uses_all_brokers: false,
         }
     }
 
@@ -96,13 +95,11 @@ impl ProducerBuilder {
         self
     }
 
-    /// Tells Checkback brokers whether this producer reads markers. Only then do they ask it about half messages
-    /// that name its group in `CHECKBACK_CHECKER_GROUP`. Apache's brokers ignore this. The role has no effect
-    /// without a [`checker`](Self::checker). [`CheckerRole::Dedicated`] needs the permission Pub on the group. It
-    /// registers at all brokers, so it needs no topics.
+    /// Registers at all brokers, so that each can ask about the group's half messages. Use it if the topics are not known
+    /// beforehand. [`Producer::is_registered`] then needs any one broker.
     #[must_use]
-    pub fn checker_role(mut self, role: CheckerRole) -> Self {
-        self.checker_role = role;
+    pub fn all_brokers(mut self) -> Self {
+        self.uses_all_brokers = true;
         self
     }
 
@@ -128,9 +125,10 @@ impl ProducerBuilder {
             let start = |topic: ByteString| Tracer::start(client.clone(), topic, &self.group);
             let tracer = self.options.trace.clone().map(start);
             let registered = RegisteredProducer {
+                databases: Vec::new(),
                 topics: self.topics,
-                checks: self.checker.map(|checker| Arc::new(CheckDispatcher::new(checker, self.checker_role))),
-                is_paused: false,
+                checks: self.checker.map(|checker| Arc::new(CheckDispatcher::new(checker))),
+                uses_all_brokers: self.uses_all_brokers,
                 tracer: tracer.as_ref().map(Tracer::downgrade),
             };
             client.0.register_producer(self.group.clone(), registered).await?;

@@ -8,7 +8,7 @@ use mq_protocol::properties::{find, name};
 
 use super::Producer;
 use super::outgoing_message::OutgoingMessage;
-use crate::error::{SendError, SendFailure};
+use crate::error::{RequestError, SendError, SendFailure};
 use crate::message::Message;
 
 /// Limit of messages in one transaction.
@@ -75,9 +75,20 @@ impl Producer {
     /// Rejects a half message unless the connected broker at `address` offers what it needs. A connection begins with a
     /// heartbeat, and the response has the broker's capabilities.
     pub(super) fn check_capabilities(&self, address: &ByteString, half: &OutgoingMessage) -> Result<(), SendFailure> {
-        // A broker that denied the heartbeat has not listed its capabilities.
-        self.check_broker(address, half.header.properties.as_deref().unwrap_or_default())
-            .map_err(|missing| self.inner().heartbeat_denial(address).map_or(missing, SendFailure::Call))
+        let Err(missing) = self.check_broker(address, half.header.properties.as_deref().unwrap_or_default()) else {
+            return Ok(());
+        };
+        // A broker that has denied the heartbeat, or has not responded to it, has not listed its capabilities.
+        if let Some(denial) = self.inner().heartbeat_denial(address) {
+            return Err(SendFailure::Call(denial));
+        }
+        if let SendFailure::Unsupported { capability, .. } = &missing
+            && !self.inner().is_known_to_lack(address, capability)
+        {
+            let reason = "it has not accepted the heartbeat".to_owned();
+            return Err(SendFailure::Call(RequestError::Connect { address: address.clone(), reason }.into()));
+        }
+        Err(missing)
     }
 
     /// Rejects a half message unless each broker of its topic has ever reported that it offers what the message needs.

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mq_protocol::body::{CheckerRole, MessageQueue};
+use mq_protocol::body::MessageQueue;
 use mq_protocol::command::Command;
 use mq_protocol::header::{CheckTransactionState, EndTransaction};
 use mq_protocol::properties::name;
@@ -22,9 +22,6 @@ use crate::remoting::Connection;
 /// Number of checks that one producer handles at the same time. Further ones are dropped, and the broker asks again.
 /// During an outage they get [`CheckResponse::Unavailable`] instead, because the broker counts a dropped check.
 const MAX_CHECKS: usize = 256;
-/// The limit for a dedicated checker, which gets a check for every message. It is twice what one broker sends at once.
-/// Further checks get [`CheckResponse::StillOpen`].
-const MAX_CHECKS_OF_DEDICATED_CHECKER: usize = 4096;
 
 /// A half message whose verdict the broker wants to know.
 #[derive(Clone, Debug)]
@@ -71,8 +68,7 @@ impl From<Verdict> for CheckResponse {
 ///
 /// Any client of the group may be asked, also about half messages that another process sent.
 pub trait TransactionChecker: Send + Sync + 'static {
-    /// Finds out how the transaction of a half message ended. Up to 256 checks run at the same time, and 4,096 in a
-    /// dedicated checker.
+    /// Finds out how the transaction of a half message ended. Up to 256 checks run at the same time.
     fn check(&self, half: TransactionCheck) -> impl Future<Output = CheckResponse> + Send;
 }
 
@@ -100,28 +96,17 @@ pub(super) fn box_checker(checker: impl TransactionChecker) -> CheckFn {
     })
 }
 
-/// A group's checker, its role, and the permits for its checks.
+/// A group's checker, and the permits for its checks.
 pub(crate) struct CheckDispatcher {
     checker: CheckFn,
-    pub(crate) role: CheckerRole,
     permits: Arc<Semaphore>,
     /// The checker's last response was [`CheckResponse::Unavailable`].
     in_outage: AtomicBool,
 }
 
 impl CheckDispatcher {
-    pub(super) fn new(checker: CheckFn, role: CheckerRole) -> Self {
-        let limit = if role == CheckerRole::Dedicated { MAX_CHECKS_OF_DEDICATED_CHECKER } else { MAX_CHECKS };
-        Self { checker, role, permits: Arc::new(Semaphore::new(limit)), in_outage: AtomicBool::new(false) }
-    }
-
-    /// Returns the response to a check beyond the limit. `None`: the check is dropped.
-    fn response_without_permit(&self) -> Option<CheckResponse> {
-        if self.in_outage.load(Ordering::Relaxed) {
-            return Some(CheckResponse::Unavailable);
-        }
-        // A dropped check would stay among the broker's unanswered ones, and delay the checks of later messages.
-        (self.role == CheckerRole::Dedicated).then_some(CheckResponse::StillOpen)
+    pub(super) fn new(checker: CheckFn) -> Self {
+        Self { checker, permits: Arc::new(Semaphore::new(MAX_CHECKS)), in_outage: AtomicBool::new(false) }
     }
 }
 
@@ -140,8 +125,7 @@ pub(crate) fn on_check(client: &Arc<ClientInner>, connection: &Connection, comma
         return;
     };
     let permit = checks.permits.clone().try_acquire_owned().ok();
-    let without_permit = checks.response_without_permit();
-    if permit.is_none() && without_permit.is_none() {
+    if permit.is_none() && !checks.in_outage.load(Ordering::Relaxed) {
         tracing::warn!(%group, "too many checkbacks came at once; the broker will check again");
         return;
     }
@@ -157,7 +141,7 @@ pub(crate) fn on_check(client: &Arc<ClientInner>, connection: &Connection, comma
                 checks.in_outage.store(response == CheckResponse::Unavailable, Ordering::Relaxed);
                 response
             }
-            None => without_permit.unwrap_or(CheckResponse::Unavailable),
+            None => CheckResponse::Unavailable,
         };
         let verdict = response.verdict();
         let mut command = end_command(&receipt, verdict, true);
@@ -206,19 +190,4 @@ fn read(command: &Command) -> Result<TransactionCheck, String> {
         log_offset: header.commit_log_offset,
     };
     Ok(TransactionCheck { half, message, checked_times: checked_times.unwrap_or(0) })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dedicated_checker_responds_to_checks_beyond_its_limit() {
-        let response = |role| {
-            let checker = box_checker(|_: TransactionCheck| std::future::ready(Verdict::Commit));
-            CheckDispatcher::new(checker, role).response_without_permit()
-        };
-        assert_eq!(response(CheckerRole::ReadsMarkers), None);
-        assert_eq!(response(CheckerRole::Dedicated), Some(CheckResponse::StillOpen));
-    }
 }

@@ -198,23 +198,17 @@ impl Producer {
         Ok(route.writable.iter().map(|queue| (**queue).clone()).collect())
     }
 
-    /// Says whether all brokers of the builder's topics can ask this client about half messages now. A dedicated checker
-    /// without topics needs any one broker.
+    /// Says whether all brokers of the builder's topics can ask this client about half messages now. With
+    /// [`ProducerBuilder::all_brokers`], any one broker is enough.
     #[must_use]
     pub fn is_registered(&self) -> bool {
         self.inner().is_registered(&self.0.group)
     }
 
-    /// Makes the brokers ask other clients of the group about half messages, until [`resume_checks`](Self::resume_checks).
-    pub async fn pause_checks(&self) {
-        self.inner().set_paused(&self.0.group, true);
-        self.inner().send_unregister(Some(self.0.group.clone()), None, Instant::now() + SHUTDOWN_TIMEOUT).await;
-    }
-
-    /// Registers the group again after [`pause_checks`](Self::pause_checks). A closed producer stays unregistered.
-    pub async fn resume_checks(&self) {
-        self.inner().set_paused(&self.0.group, false);
-        self.inner().heartbeat_all().await;
+    /// Tells the brokers that this producer can decide the half messages with this value of `CHECKBACK_DATABASE`. If the sender of
+    /// such a message is gone, Checkback's broker prefers this producer to the rest of its group. Only the first 1,024 values count.
+    pub async fn declare_database(&self, database: String) {
+        self.inner().declare_database(&self.0.group, database).await;
     }
 
     /// Unregisters the group at the brokers, so that they ask other clients from now on. It waits a second for brokers

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mq_client::{
-    ClientOptions, ConsumeAction, ConsumeFrom, Filter, Message, Producer, PullConsumer, PushConsumer, ReceivedMessage,
-    TransactionCheck, Verdict,
+    CallError, ClientOptions, ConsumeAction, ConsumeFrom, Filter, Message, Producer, PullConsumer, PushConsumer,
+    ReceivedMessage, RequestError, SendFailure, TransactionCheck, Verdict,
 };
 use mq_protocol::body::{self, ConsumerIds, HeartbeatData, LockBatchRequestBody, LockedQueues};
 use mq_protocol::codes::{request, response};
@@ -126,6 +126,16 @@ async fn a_half_surely_not_stored_may_go_to_another_broker() {
     let names = ScriptedServer::name_server(&[("busy", &busy), ("healthy", &healthy)]).await;
     let half = producer(&names).await.send_half(Message::new("T", "x")).await.expect("the other broker takes it");
     assert_eq!((&*half.broker_name, half.half_offset, half.log_offset.0), ("healthy", QueueOffset(3), 7));
+}
+
+/// A relay rejects a row for good if its message is unsupported, and retries it after a connection error.
+#[tokio::test]
+async fn broker_that_rejects_the_heartbeat_is_unreachable_rather_than_unsupported() {
+    let broker = ScriptedServer::start(|command| Some(command.error(response::SYSTEM_BUSY, "busy"))).await;
+    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let error = producer(&names).await.send_half(Message::new("T", "x").max_checks(3)).await.expect_err("not sent");
+    assert!(matches!(*error.reason, SendFailure::Call(CallError::Request(RequestError::Connect { .. }))), "{error}");
+    assert!(broker.request_count(request::HEART_BEAT) > 0);
 }
 
 /// Starts a broker that lists the sender of the last heartbeat as the group's only member. `script` responds to all

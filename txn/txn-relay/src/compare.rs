@@ -1,0 +1,372 @@
+//! `txn-relay compare`: finds the transactions about which a database and the brokers disagree after one of them was
+//! restored. Changes neither.
+//!
+//! It compares markers with half messages, because a published message may lack the marker's id or still wait for its delay.
+//! A transaction commits only after its half message is stored, so the markers are read first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::ops::{ControlFlow, Range};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use jiff::Timestamp;
+use mq_admin::{Admin, Master};
+use mq_client::{ClientOptions, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis, property};
+use mq_protocol::body::{TxnSelector, TxnState};
+use mq_protocol::cluster::BrokerState;
+use mq_protocol::topic;
+use txn_sdk::{CommittedMarker, DEFAULT_GROUP, MarkerList, RelayDatabaseOptions, TransactionId};
+
+use crate::config::{ConfiguredDatabase, DatabaseArguments, NameServerArguments};
+use crate::database::with_pool;
+
+/// The transactions of one comparison. All of them are in memory, with about 200 bytes each.
+const MAX_TRANSACTIONS: usize = 5_000_000;
+/// How far the store time of a half message may be from the time in its id, which another clock has set.
+const CLOCK_MARGIN: Duration = Duration::from_secs(600);
+/// The exit status of a complete comparison that found differences. A wrong command line has 2.
+const DIFFERENT: u8 = 3;
+/// [`timer_transactions`] misses a timer without its transaction's id, and no consumer has that message yet.
+const MOVED_TIMER_WARNING: &str = "A delayed message that a drain has moved will still be delivered. If it is listed as \
+                                   moved, check only the other messages of its call. It may also be listed as lost, so \
+                                   run `mq explain KEY` first, and do not publish a message that it finds";
+
+#[derive(Args)]
+pub(crate) struct CompareArguments {
+    /// The producer group. Its service may use half messages or the outbox.
+    #[arg(long, env = "CHECKBACK_GROUP", default_value = DEFAULT_GROUP)]
+    group: String,
+    #[command(flatten)]
+    databases: DatabaseArguments,
+    #[command(flatten)]
+    nameserver: NameServerArguments,
+    /// Compare the transactions that began at this time or later, such as 2026-11-21T12:00:00Z.
+    #[arg(long, value_name = "TIME")]
+    since: Timestamp,
+    /// Compare the transactions that began before this time [default: now].
+    #[arg(long, value_name = "TIME")]
+    until: Option<Timestamp>,
+    /// Compare without this removed broker. Messages that it delivered after --since count as lost. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    ignore_removed: Vec<String>,
+}
+
+/// What the databases have of the transactions in the time span.
+struct DatabaseTransactions {
+    /// Sorted by their ids.
+    markers: Vec<CommittedMarker>,
+    /// Markers from before this time may have been deleted.
+    horizon: UnixMillis,
+    database_ids: BTreeSet<String>,
+}
+
+/// What the brokers have of the transactions in the time span.
+#[derive(Default)]
+struct BrokerTransactions {
+    /// A bit for each message that is missing in the transaction's set. A single message is a set of one.
+    missing_parts: BTreeMap<TransactionId, u64>,
+    /// The half messages whose transactions had no marker.
+    unmarked: Vec<UnmarkedHalf>,
+    /// The brokers that may have deleted half messages of the time span.
+    expired: Vec<String>,
+    /// The number of half messages whose databases are not compared, such as other shards.
+    of_other_databases: usize,
+}
+
+struct UnmarkedHalf {
+    /// The marker that the transaction would have.
+    marker: CommittedMarker,
+    master: Master,
+    offset: QueueOffset,
+}
+
+pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
+    let CompareArguments { group, nameserver, since, until, ignore_removed, databases } = arguments;
+    // Without `--until`, the margin covers the ids from a clock that is ahead.
+    let end = until.map_or_else(|| mq_client::now().plus(CLOCK_MARGIN), |until| UnixMillis(until.as_millisecond()));
+    let born = UnixMillis(since.as_millisecond())..end;
+    ensure!(born.start < end.min(mq_client::now()), "--since must be in the past, and before --until");
+
+    let mut databases = databases.load(RelayDatabaseOptions { groups: vec![group.clone()], ..Default::default() })?;
+    databases.retain(|database| database.options.groups.contains(group));
+    ensure!(!databases.is_empty(), "no database of the file has the producer group {group}: check --group");
+    let committed = read_markers(&databases, group, &born).await?;
+    let markers = &committed.markers;
+    let mut horizon = committed.horizon;
+    let admin = Admin::new(ClientOptions::new(nameserver.addresses().as_str()))?;
+    let clusters = Box::pin(admin.clusters()).await;
+    clusters
+        .context("nothing was compared, because no name server can be asked: check --nameserver or NAMESRV_ADDR")?;
+    let masters = Box::pin(admin.require_all_masters()).await;
+    let masters = masters.context("nothing was compared, because a broker cannot be asked")?;
+    let mut removed = Box::pin(admin.cluster_view()).await?.names;
+    removed.retain(|name, record| record.state == BrokerState::Removed && !ignore_removed.contains(name));
+    let removed: Vec<String> = removed.into_keys().collect();
+    let mut found = BrokerTransactions::default();
+    for master in &masters {
+        let read = found.read(&admin, master, group, &born, &committed).await;
+        read.with_context(|| format!("nothing was compared, because {} cannot be read", master.name))?;
+    }
+    let lost: Vec<_> = markers.iter().filter(|marker| found.missing_parts.get(&marker.id) != Some(&0)).collect();
+    let mut timers = BTreeSet::new();
+    let has_removed_brokers = !removed.is_empty() || !ignore_removed.is_empty();
+    if has_removed_brokers && !lost.is_empty() {
+        let read = Box::pin(timer_transactions(&admin, markers, born.start)).await;
+        timers = read.context("nothing was compared, because the delayed messages cannot be read")?;
+    }
+    let (moved, lost): (Vec<_>, Vec<_>) = lost.into_iter().partition(|marker| timers.contains(&marker.id));
+    let mut phantoms = published(&admin, &found.unmarked).await?;
+    if !phantoms.is_empty() {
+        // A running service may have committed since the first read.
+        let newer = read_markers(&databases, group, &born).await?;
+        phantoms.retain(|phantom| !contains(&newer.markers, phantom.id));
+        horizon = newer.horizon;
+    }
+    admin.client().close();
+
+    print_rows("lost", &lost)?;
+    print_rows("moved", &moved)?;
+    print_rows("phantom", &phantoms)?;
+    ensure_complete(born.start, horizon, &found.expired, &removed)?;
+    if !ignore_removed.is_empty() {
+        writeln!(
+            std::io::stderr(),
+            "Removed brokers ({}) were not compared. If they were still in use after --since, their phantoms are \
+             missing and messages that they delivered are listed as lost. If in doubt, publish again only what the \
+             consumers' tables lack. {MOVED_TIMER_WARNING}.",
+            ignore_removed.join(", ")
+        )?;
+    }
+    let brokers: Vec<&str> = masters.iter().map(|master| master.name.as_str()).collect();
+    writeln!(
+        std::io::stderr(),
+        "Compared {} committed transactions of {group} with {}: {} lost, {} phantom.\n\
+         Plain messages have no half message, and were not compared.",
+        markers.len(),
+        brokers.join(", "),
+        lost.len(),
+        phantoms.len(),
+    )?;
+    ensure!(
+        found.of_other_databases == 0,
+        "{} half messages name other databases, and were not compared: check --database, or pass --config with all shards",
+        found.of_other_databases
+    );
+    // A moved timer proves nothing about the other messages of its set.
+    Ok(if lost.is_empty() && moved.is_empty() && phantoms.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(DIFFERENT)
+    })
+}
+
+async fn read_markers(
+    databases: &[ConfiguredDatabase],
+    group: &str,
+    born: &Range<UnixMillis>,
+) -> Result<DatabaseTransactions> {
+    let mut all = DatabaseTransactions { markers: Vec::new(), horizon: UnixMillis(0), database_ids: BTreeSet::new() };
+    for ConfiguredDatabase { hosts, options } in databases {
+        let name = &options.name;
+        let limit = MAX_TRANSACTIONS - all.markers.len();
+        hosts.find_primary().await.with_context(|| name.clone())?;
+        let list = with_pool!(&hosts.pool, pool => Box::pin(MarkerList::read(pool, group, born.clone(), limit)).await);
+        let list = list.with_context(|| format!("the markers of the database {name:?} cannot be read"))?;
+        let horizon = list
+            .horizon
+            .with_context(|| format!("the database {name:?} has no producer group {group}: check --group"))?;
+        all.horizon = all.horizon.max(horizon);
+        all.database_ids.extend(list.database);
+        all.markers.extend(list.markers);
+        ensure_within_limit(all.markers.len())?;
+    }
+    all.markers.sort_by_key(|marker| marker.id);
+    // A shard that began as a copy has the original's older markers.
+    all.markers.dedup_by_key(|marker| marker.id);
+    Ok(all)
+}
+
+fn ensure_within_limit(transactions: usize) -> Result<()> {
+    ensure!(
+        transactions <= MAX_TRANSACTIONS,
+        "the time span has more than {MAX_TRANSACTIONS} transactions: split it with --since and --until"
+    );
+    Ok(())
+}
+
+impl BrokerTransactions {
+    /// Adds a broker's half messages of this group and time span.
+    async fn read(
+        &mut self,
+        admin: &Admin,
+        master: &Master,
+        group: &str,
+        born: &Range<UnixMillis>,
+        committed: &DatabaseTransactions,
+    ) -> Result<()> {
+        let queue = MessageQueue { topic: topic::HALF.to_owned(), broker_name: master.name.clone(), queue_id: 0 };
+        let stats = admin.topic_stats(topic::HALF).await?.offset_table;
+        let (_, offsets) = stats.iter().find(|(key, _)| key.0 == queue).context("it has no queue of half messages")?;
+        let earliest = UnixMillis(born.start.0 - CLOCK_MARGIN.as_millis() as i64);
+        let start = admin.offset_at(&queue, earliest).await?.max(QueueOffset(offsets.min_offset));
+        if offsets.min_offset > 0 && start.0 == offsets.min_offset {
+            self.expired.push(master.name.clone());
+        }
+        let latest = born.end.plus(CLOCK_MARGIN);
+        let each = |half: ReceivedMessage| {
+            if half.store_timestamp > latest || self.missing_parts.len() > MAX_TRANSACTIONS {
+                return ControlFlow::Break(());
+            }
+            let id = half.property(property::SDK_TRANSACTION).and_then(|id| id.parse::<TransactionId>().ok());
+            if let Some(id) = id
+                && born.contains(&id.born())
+                && half.property(property::PRODUCER_GROUP) == Some(group)
+            {
+                let is_marked = contains(&committed.markers, id);
+                let database = half.property(property::SDK_DATABASE);
+                if is_marked || database.is_none_or(|database| committed.database_ids.contains(database)) {
+                    self.add(id, &half, master, is_marked);
+                } else {
+                    self.of_other_databases += 1;
+                }
+            }
+            ControlFlow::Continue(())
+        };
+        admin.scan(&queue, start, &Filter::all(), u32::MAX, each).await?;
+        ensure_within_limit(self.missing_parts.len())
+    }
+
+    fn add(&mut self, id: TransactionId, half: &ReceivedMessage, master: &Master, is_marked: bool) {
+        // A restore may end between the half messages of a set, and a broker never publishes a part of one.
+        let (number, count) = half.property(property::PART).and_then(parse_part).unwrap_or((1, 1));
+        *self.missing_parts.entry(id).or_insert((1 << count) - 1) &= !(1_u64 << (number - 1));
+        if !is_marked && number == 1 {
+            let text = |name: &str| half.property(name).unwrap_or_default().to_owned();
+            let marker = CommittedMarker { id, topic: text(property::REAL_TOPIC), keys: text(property::KEYS) };
+            self.unmarked.push(UnmarkedHalf { marker, master: master.clone(), offset: half.queue_offset });
+        }
+    }
+}
+
+/// Returns those transactions of `markers` for which a broker stores a timer. A drain moves a timer without its half
+/// message.
+async fn timer_transactions(
+    admin: &Admin,
+    markers: &[CommittedMarker],
+    since: UnixMillis,
+) -> Result<BTreeSet<TransactionId>> {
+    let earliest = UnixMillis(since.0 - CLOCK_MARGIN.as_millis() as i64);
+    let mut ids = BTreeSet::new();
+    for (key, offsets) in admin.topic_stats(topic::TIMER).await?.offset_table {
+        let start = admin.offset_at(&key.0, earliest).await?.max(QueueOffset(offsets.min_offset));
+        let each = |timer: ReceivedMessage| {
+            if timer.queue_offset.0 >= offsets.max_offset {
+                return ControlFlow::Break(());
+            }
+            // A consumer may have copied the id into a timer for another topic.
+            if let Some(Ok(id)) = timer.property(property::SDK_TRANSACTION).map(str::parse)
+                && let Ok(index) = markers.binary_search_by_key(&id, |marker| marker.id)
+                && timer.property(property::REAL_TOPIC) == Some(markers[index].topic.as_str())
+            {
+                ids.insert(id);
+            }
+            ControlFlow::Continue(())
+        };
+        admin.scan(&key.0, start, &Filter::all(), u32::MAX, each).await?;
+    }
+    Ok(ids)
+}
+
+/// Parses `number/count`.
+fn parse_part(text: &str) -> Option<(u32, u32)> {
+    let (number, count) = text.split_once('/')?;
+    let number: u32 = number.parse().ok()?;
+    let count: u32 = count.parse().ok()?;
+    ((1..=count).contains(&number) && count < u64::BITS).then_some((number, count))
+}
+
+fn contains(markers: &[CommittedMarker], id: TransactionId) -> bool {
+    markers.binary_search_by_key(&id, |marker| marker.id).is_ok()
+}
+
+/// Returns the transactions of those half messages that a broker has published. The others were rolled back, or will be.
+async fn published<'h>(admin: &Admin, halves: &'h [UnmarkedHalf]) -> Result<Vec<&'h CommittedMarker>> {
+    let mut published = BTreeMap::new();
+    for UnmarkedHalf { marker, master, offset } in halves {
+        let selector = TxnSelector { half: Some(offset.0), ..TxnSelector::default() };
+        let details = admin.transaction(master, &selector).await;
+        let details = details.with_context(|| format!("{} does not show the half message {offset}", master.name))?;
+        let is_published = match details.map(|details| details.half.state) {
+            // The broker knows no outcome of an archived half message, and shows a moved one as parked.
+            None | Some(TxnState::Parked) => Box::pin(has_message(admin, master, *offset, &marker.topic)).await?,
+            Some(state) => matches!(state, TxnState::Committed),
+        };
+        if is_published {
+            published.insert(marker.id, marker);
+        }
+    }
+    Ok(published.into_values().collect())
+}
+
+/// Returns true if the message of a half message is in its topic, or waits for its delay.
+async fn has_message(admin: &Admin, master: &Master, offset: QueueOffset, real_topic: &str) -> Result<bool> {
+    let queue = MessageQueue { topic: topic::HALF.to_owned(), broker_name: master.name.clone(), queue_id: 0 };
+    let Some(half) = admin.message_in(&queue, offset).await? else {
+        bail!("{} has deleted the half message {offset} during the comparison: run it again", master.name);
+    };
+    for topic in [real_topic, topic::TIMER] {
+        for message in admin.messages_by_key(topic, &half.message_id, true).await? {
+            // The copies of an outbox row share their id, and differ in their markers.
+            let is_other_copy = message.property(property::SDK_OUTBOX_TRANSACTION).is_some()
+                && message.property(property::SDK_TRANSACTION) != half.property(property::SDK_TRANSACTION);
+            if message.queue.broker_name == master.name && message.log_offset > half.log_offset && !is_other_copy {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn print_rows(difference: &str, markers: &[&CommittedMarker]) -> Result<()> {
+    let mut stdout = std::io::stdout().lock();
+    for CommittedMarker { id, topic, keys } in markers {
+        // A client chooses the keys, and must not be able to add a row.
+        let keys = keys.replace(char::is_control, " ");
+        writeln!(stdout, "{difference}\t{}\t{id}\t{topic}\t{keys}", format_time(id.born()))?;
+    }
+    Ok(())
+}
+
+/// Fails if either side may have deleted something of the time span.
+fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String], removed: &[String]) -> Result<()> {
+    if since < horizon {
+        bail!(
+            "THE LIST IS NOT RELIABLE: markers from before {} may have been deleted. Lost transactions of that time are \
+             missing from it, and its phantoms may be wrong. Inboxes may have forgotten that time too, so publish again \
+             only what the consumers' tables lack",
+            format_time(horizon)
+        );
+    }
+    ensure!(
+        expired.is_empty(),
+        "THE LIST IS NOT RELIABLE: {} may have deleted half messages of the time span. A message that is listed as lost may \
+         have been published and have expired since, and phantoms may be missing. Publish again only what the \
+         consumers' tables lack",
+        expired.join(", ")
+    );
+    ensure!(
+        removed.is_empty(),
+        "THE LIST IS NOT RELIABLE: the transactions of removed brokers ({}) are listed as lost, and their phantoms are \
+         missing. Pass --ignore-removed for each, and publish again only what the consumers' tables lack. Keep \
+         --since, because a later time could hide a lost message. {MOVED_TIMER_WARNING}",
+        removed.join(", ")
+    );
+    Ok(())
+}
+
+pub(crate) fn format_time(time: UnixMillis) -> String {
+    Timestamp::from_millisecond(time.0).map_or_else(|_| time.0.to_string(), |time| format!("{time:.3}"))
+}

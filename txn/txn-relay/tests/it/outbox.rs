@@ -1,0 +1,207 @@
+//! What an operator sees of an outbox and does with it, on SQLite.
+
+use mq_admin::Admin;
+use mq_client::ClientOptions;
+use mq_test_support::{equal, eventually, matching};
+
+use crate::fixture::{
+    ConfigFile, ProgramOutput, Relay, ServiceDatabase, execute, expect_published, insert_row, insert_rows, run,
+    start_cluster,
+};
+
+// The columns of `list`.
+const DATABASE: usize = 0;
+const SEQ: usize = 1;
+const STATE: usize = 2;
+const KEYS: usize = 7;
+const MESSAGE_ID: usize = 8;
+const LAST_ERROR: usize = 9;
+
+async fn run_with(command: &str, flag: &str, value: &str) -> ProgramOutput {
+    run(&Vec::from_iter(command.split_whitespace().chain([flag, value]))).await
+}
+
+impl ServiceDatabase {
+    async fn run(&self, command: &str) -> ProgramOutput {
+        run_with(command, "--database", &self.url).await
+    }
+
+    async fn list(&self, flags: &str, columns: &[usize]) -> Vec<String> {
+        let output = self.run(&format!("list {flags}")).await;
+        output.expect(0, "");
+        output.columns(columns)
+    }
+
+    async fn wait_for_states(&self, rows: &[&str]) {
+        eventually("the rows are listed", async || equal(self.list("", &[SEQ, STATE]).await, rows)).await;
+    }
+}
+
+#[tokio::test]
+async fn list_prints_one_line_for_each_row() {
+    let database = ServiceDatabase::new().await;
+    let columns = "created_ms, order_key, message_keys, is_rejected, last_error";
+    insert_rows(&database.pool, columns, "(1500, 'user-7', 'one\ttwo\nthree', TRUE, 'too late')").await;
+    let output = database.run("list").await;
+    let id = output.columns(&[MESSAGE_ID]).concat();
+    let line =
+        format!("default|1|rejected|1970-01-01T00:00:01.500Z|default|ORDER_PAID|user-7|one two three|{id}|too late\n");
+    assert_eq!(output.stdout.replace('\t', "|"), line);
+    output.expect(0, "database\tseq\tstate\tcreated\tgroup\ttopic\torder key\tkeys\tmessage id\tlast error\n");
+}
+
+#[tokio::test]
+async fn list_selects_rows_by_its_flags() {
+    let database = ServiceDatabase::new().await;
+    let insert =
+        "INSERT INTO checkback_outbox (body, producer_group, topic, message_keys, order_key, is_rejected) VALUES
+        ('{}', 'orders', 'PAID', 'order-1 user-7', NULL, FALSE),
+        ('{}', 'orders', 'PAID', 'payment-5', 'order-1', TRUE),
+        ('{}', 'billing', 'PAID', 'order-10', NULL, FALSE),
+        ('{}', 'orders', 'REFUNDED', 'order-1', NULL, TRUE)";
+    execute(&database.pool, insert).await;
+    let by_message_id = format!("--key {}", database.list("", &[MESSAGE_ID]).await[2]);
+    for (flags, expected) in [
+        ("", "1 2 3 4"),
+        ("--key order-1", "1 2 4"),
+        ("--key user-7", "1"),
+        ("--key order", ""),
+        (by_message_id.as_str(), "3"),
+        ("--rejected", "2 4"),
+        ("--group billing", "3"),
+        ("--topic REFUNDED", "4"),
+        ("--limit 2", "1 2"),
+        ("--rejected --limit 1", "2"),
+    ] {
+        assert_eq!(database.list(flags, &[SEQ]).await.join(" "), expected, "{flags}");
+    }
+    database.run("list --limit 3").await.expect(0, "raise --limit");
+    assert!(!database.run("list --limit 4").await.stderr.contains("raise --limit"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_rows_are_published_after_a_retry() {
+    let cluster = start_cluster("").await;
+    let database = ServiceDatabase::new().await;
+    insert_rows(&database.pool, "message_keys", "('first'), ('second'), ('third')").await;
+    execute(&database.pool, "UPDATE checkback_outbox SET delay_ms = 31 * 24 * 3600 * 1000").await;
+    let _relay = Relay::spawn(&cluster.name_servers(), &["--database", &database.url]);
+    database.wait_for_states(&["1 rejected", "2 rejected", "3 rejected"]).await;
+    database.run("list --rejected").await.expect(0, "transactionMaxDelaySec");
+    let listed_ids = database.list("", &[MESSAGE_ID]).await;
+
+    execute(&database.pool, "UPDATE checkback_outbox SET delay_ms = NULL").await;
+    database.run("retry 2").await.expect(0, "tries row 2 again");
+    let published = expect_published(&cluster, &["second"]).await;
+    assert_eq!(published[0].message_id.to_string(), listed_ids[1]);
+    database.run("retry --all").await.expect(0, "tries 2 rows");
+    expect_published(&cluster, &["first", "second", "third"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn discard_releases_the_order_key_of_a_rejected_row() {
+    let cluster = start_cluster("").await;
+    let database = ServiceDatabase::new().await;
+    let rows = r#"('invalid', 'user-7', '{"TAGS": "paid"}'), ('held', 'user-7', NULL), ('other', 'user-8', NULL)"#;
+    insert_rows(&database.pool, "message_keys, order_key, properties", rows).await;
+    let _relay = Relay::spawn(&cluster.name_servers(), &["--database", &database.url]);
+    expect_published(&cluster, &["other"]).await;
+    database.wait_for_states(&["1 rejected", "2 waiting"]).await;
+
+    database.run("discard 1").await.expect(0, "Row 1 is deleted");
+    expect_published(&cluster, &["other", "held"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rows_wait_while_the_broker_takes_no_transactions() {
+    let cluster = start_cluster("rejectTransactionMessage=true\n").await;
+    let database = ServiceDatabase::new().await;
+    insert_rows(&database.pool, "message_keys, order_key", "('plain', NULL), ('ordered', 'user-7')").await;
+    let _relay = Relay::spawn(&cluster.name_servers(), &["--database", &database.url]);
+    let has_reason = |errors: &Vec<String>| errors[0].contains("rejectTransactionMessage");
+    eventually("a row has the reason", async || matching(database.list("", &[LAST_ERROR]).await, has_reason)).await;
+    assert_eq!(database.list("", &[STATE]).await, ["waiting", "waiting"]);
+
+    let admin = Admin::new(ClientOptions::new(cluster.name_servers())).unwrap();
+    let masters = admin.masters().await.unwrap();
+    let settings = [("rejectTransactionMessage".to_owned(), "false".to_owned())];
+    Box::pin(admin.change_settings(&masters[0], &settings)).await.unwrap();
+    expect_published(&cluster, &["plain", "ordered"]).await;
+}
+
+#[tokio::test]
+async fn switch_topic_decides_whether_the_outbox_takes_order_keys() {
+    const INSERT: &str =
+        "INSERT INTO checkback_outbox (producer_group, topic, body, order_key) VALUES ('orders', 'PAID', '{}', 'a')";
+    let database = ServiceDatabase::new().await;
+    database.run("switch-topic --group orders --topic PAID --to half-messages").await.expect(0, "with half messages");
+    let error = sqlx::query(INSERT).execute(&database.pool).await.unwrap_err().to_string();
+    assert!(error.contains("checkback_topic_is_not_direct"), "{error}");
+    database.run("switch-topic --group orders --topic PAID --to outbox").await.expect(0, "through the outbox");
+    execute(&database.pool, INSERT).await;
+}
+
+#[tokio::test]
+async fn command_that_cannot_apply_changes_nothing() {
+    let database = ServiceDatabase::new().await;
+    insert_rows(&database.pool, "order_key", "('user-7')").await;
+    for (command, status, error) in [
+        ("retry 1", 1, "no rejected row 1"),
+        ("retry 2", 1, "no rejected row 2"),
+        ("retry", 2, "required"),
+        ("retry 1 --all", 2, "cannot be used with"),
+        ("discard 2", 1, "no row 2"),
+        ("switch-topic --topic ORDER_PAID --to outbox", 2, "--group"),
+        ("switch-topic --group default --topic ORDER_PAID --to half-messages", 1, "ordered rows of this topic wait"),
+    ] {
+        database.run(command).await.expect(status, error);
+    }
+    insert_rows(&database.pool, "order_key", "('user-7')").await;
+    assert_eq!(database.list("", &[SEQ, STATE]).await, ["1 waiting", "2 waiting"]);
+    ServiceDatabase::without_tables().run("list").await.expect(1, "cannot be read");
+}
+
+#[tokio::test]
+async fn command_changes_only_the_databases_that_it_names() {
+    let first = ServiceDatabase::new().await;
+    let second = ServiceDatabase::new().await;
+    insert_row(&first.pool, "kept").await;
+    insert_row(&second.pool, "discarded").await;
+    let config = ConfigFile::new(&[&first.url, &second.url]);
+    for (command, status, text) in [
+        ("list", 0, "database-2\t1\twaiting"),
+        ("discard 1", 1, "choose one with --name"),
+        ("retry 1", 1, "choose one with --name"),
+        ("discard 1 --name database-3", 1, "check --name"),
+        ("switch-topic --group unrelated --topic PAID --to half-messages", 1, "no such database"),
+        ("discard 1 --name database-2", 0, "Row 1 is deleted"),
+    ] {
+        run_with(command, "--config", &config.path).await.expect(status, text);
+    }
+    assert_eq!(run_with("list", "--config", &config.path).await.columns(&[DATABASE, KEYS]), ["database-1 kept"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_show_the_backlog_of_every_group() {
+    let cluster = start_cluster("").await;
+    let database = ServiceDatabase::new().await;
+    let rows = "('default', 'user-7', TRUE), ('default', 'user-7', FALSE), ('default', NULL, FALSE), ('misspelt', NULL, FALSE)";
+    insert_rows(&database.pool, "producer_group, order_key, is_rejected", rows).await;
+    execute(&database.pool, "UPDATE checkback_outbox SET created_ms = created_ms - 90 * 60 * 1000 WHERE seq = 1").await;
+    let relay = Relay::spawn(&cluster.name_servers(), &["--database", &database.url]);
+    let expected = [
+        r#"outbox_relayed_total{group="default"} 1"#,
+        r#"outbox_waiting_rows{database="default",group="default"} 2"#,
+        r#"outbox_rejected_rows{database="default",group="default"} 1"#,
+        r#"outbox_has_relay{database="default",group="default"} 1"#,
+        r#"outbox_waiting_rows{database="default",group="misspelt"} 1"#,
+        r#"outbox_rejected_rows{database="default",group="misspelt"} 0"#,
+        r#"outbox_has_relay{database="default",group="misspelt"} 0"#,
+    ];
+    let metrics = relay.wait_for_metrics(&expected).await;
+    for (group, hours) in [("default", 1), ("misspelt", 0)] {
+        let series = format!(r#"outbox_oldest_row_seconds{{database="default",group="{group}"}} "#);
+        let seconds: u64 = metrics.lines().find_map(|line| line.strip_prefix(&series)).unwrap().parse().unwrap();
+        assert_eq!(seconds / 3600, hours, "{metrics}");
+    }
+}

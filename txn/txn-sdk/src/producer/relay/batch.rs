@@ -1,0 +1,256 @@
+//! Publishes one batch of the outbox: sends a half message for each row, deletes the rows and inserts the markers in one
+//! transaction, and sends the verdicts.
+//!
+//! That transaction commits only if it has deleted every row, and if each order key still has the predecessor that the half
+//! messages name. So a row is published once and in order, whatever crashes and however many relays run. No transaction is open
+//! while a broker is asked, so a broker that hangs holds no lock.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use futures_util::future::join_all;
+use mq_client::{CallError, Message, Properties, SendFailure, Verdict, property};
+use mq_protocol::codes::response;
+
+use crate::database::{DatabaseError, SdkPool, SqlCommitError, SqlTransaction, with_timeout};
+use crate::decision::CommitOutcome;
+use crate::failpoints::reach;
+use crate::id::TransactionId;
+use crate::marker;
+use crate::outbox;
+use crate::producer::{
+    TxnError,
+    half::{HalfDropAction, ProducerState, UncommittedMessageGuard},
+    order::{self, LastMessages},
+};
+use crate::tables::{
+    self,
+    marker::MarkerGroupAndTopic,
+    order::{OrderKey, OrderRow},
+    outbox::{Destination, ListedRow, StoredRow, Target},
+    writes::{self, MarkerInsert, OrderLink, SdkWrite},
+};
+
+/// The length at which the reason in a row is cut.
+const MAX_ERROR_BYTES: usize = 1000;
+
+#[derive(Default)]
+pub(super) struct BatchResult {
+    pub(super) published: usize,
+    /// The rows that have no half message for a reason of their own. Later rows of their order keys wait behind them.
+    pub(super) failures: Vec<RowFailure>,
+}
+
+pub(super) struct RowFailure {
+    pub(super) row: StoredRow,
+    pub(super) error: String,
+    /// The destination that may take the row later. `None`: the row is rejected.
+    pub(super) unavailable: Option<Destination>,
+}
+
+impl RowFailure {
+    fn new(row: StoredRow, error: &str, unavailable: Option<Destination>) -> Self {
+        Self { row, error: Properties::one_line(error, MAX_ERROR_BYTES), unavailable }
+    }
+}
+
+/// A row whose message is ready to be sent.
+struct LinkedRow {
+    row: StoredRow,
+    destination: Destination,
+    id: TransactionId,
+    links: Vec<OrderLink>,
+}
+
+/// Publishes as many of the rows as it can. They belong to one group, and include the oldest row of each of their order keys.
+pub(super) async fn publish(
+    pool: &SdkPool,
+    producer: &Arc<ProducerState>,
+    listed: &[ListedRow],
+) -> Result<BatchResult, DatabaseError> {
+    pool.require_standby().await?;
+    let rows = with_timeout(tables::outbox::select_batch(pool, producer.producer.group(), listed)).await?;
+    let mut result = BatchResult::default();
+    // Another relay was faster, or an operator.
+    if rows.len() != listed.len() || rows.iter().any(|(row, _)| row.is_rejected) {
+        return Ok(result);
+    }
+    let (rows, messages): (Vec<_>, Vec<_>) = link(producer, rows, &mut result.failures).await.into_iter().unzip();
+    let send = |(row, message): (&LinkedRow, Message)| {
+        Box::pin(producer.send_half_to(None, row.id, message, HalfDropAction::Cancel, producer.running.token()))
+    };
+    let sent = join_all(Vec::from_iter(rows.iter().zip(messages).map(send))).await;
+    reach("outbox-after-half");
+
+    let mut stopped_keys = BTreeSet::new();
+    let mut stored = Vec::new();
+    for (row, sent) in rows.into_iter().zip(sent) {
+        let key = row.row.row.order_key();
+        match sent {
+            // Its predecessor has failed. Dropping its half message cancels that.
+            _ if key.as_ref().is_some_and(|key| stopped_keys.contains(key)) => {}
+            Ok(half) => stored.push((row, half)),
+            Err(error) => {
+                stopped_keys.extend(key);
+                result.failures.push(to_failure(row.row, row.destination, &error));
+            }
+        }
+    }
+    let (rows, halves): (Vec<_>, Vec<_>) = stored.into_iter().unzip();
+    if !rows.is_empty() && Box::pin(commit(pool, producer, &rows, halves)).await? {
+        result.published = rows.len();
+        producer.counters.outbox_relayed.add(rows.len() as u64);
+    }
+    Ok(result)
+}
+
+/// Makes the messages, and gives the ordered ones their predecessors and homes.
+async fn link(
+    producer: &ProducerState,
+    rows: Vec<(StoredRow, OrderRow)>,
+    failures: &mut Vec<RowFailure>,
+) -> Vec<(LinkedRow, Message)> {
+    let mut last_messages = LastMessages::default();
+    let mut stopped_keys = BTreeSet::new();
+    let mut linked = Vec::new();
+    for (row, order_row) in rows {
+        let key = row.row.order_key();
+        let destination = Destination { topic: row.row.topic.clone(), target: target_of(&row, &order_row) };
+        let is_unavailable = failures.iter().any(|failure| failure.unavailable.as_ref() == Some(&destination));
+        if is_unavailable || key.as_ref().is_some_and(|key| stopped_keys.contains(key)) {
+            continue;
+        }
+        let id = TransactionId::generate();
+        let failure = match to_message(&row) {
+            Err(error) => RowFailure::new(row, &error, None),
+            Ok(message) => match link_message(producer, &mut last_messages, id, &row, order_row, message).await {
+                Err(error) => to_failure(row, destination, &error),
+                Ok((message, links)) => {
+                    linked.push((LinkedRow { row, destination, id, links }, message));
+                    continue;
+                }
+            },
+        };
+        stopped_keys.extend(key);
+        failures.push(failure);
+    }
+    linked
+}
+
+fn target_of(row: &StoredRow, OrderRow { home, .. }: &OrderRow) -> Target {
+    if row.row.delay_ms.is_some() {
+        Target::Timers
+    } else if home.is_empty() {
+        Target::AnyBroker
+    } else {
+        Target::Broker(order::broker_of(&String::from_utf8_lossy(home)).to_owned())
+    }
+}
+
+fn to_message(row: &StoredRow) -> Result<Message, String> {
+    match row.invalid_text {
+        Some(column) => Err(format!("the column {column} is not UTF-8: write bytes as hexadecimal digits")),
+        None => outbox::to_message(&row.row),
+    }
+}
+
+async fn link_message(
+    producer: &ProducerState,
+    last_messages: &mut LastMessages,
+    id: TransactionId,
+    StoredRow { row, .. }: &StoredRow,
+    order_row: OrderRow,
+    message: Message,
+) -> Result<(Message, Vec<OrderLink>), TxnError> {
+    producer.validate_content(&message)?;
+    let message = message.property(property::UNIQ_KEY, outbox::message_id(row));
+    let message = message.property(property::SDK_OUTBOX_TRANSACTION, row.id.as_str());
+    let Some(key) = row.order_key() else { return Ok((message, Vec::new())) };
+    last_messages.add(key, order_row)?;
+    let mut set = last_messages.link_next(producer, id, vec![message]).await?;
+    Ok((set.messages.remove(0), set.links))
+}
+
+fn to_failure(row: StoredRow, destination: Destination, error: &TxnError) -> RowFailure {
+    // The rest of a send's error differs with each attempt.
+    let reason = match error {
+        TxnError::HalfRejected(error) | TxnError::HalfUnknown(error) => error.reason.to_string(),
+        error => error.to_string(),
+    };
+    RowFailure::new(row, &reason, (!is_rejection(error)).then_some(destination))
+}
+
+/// Says whether the message itself is at fault. A missing topic or permission is not that, because an outage looks the same.
+fn is_rejection(error: &TxnError) -> bool {
+    match error {
+        TxnError::HalfRejected(error) => match &*error.reason {
+            SendFailure::Call(CallError::Rejected(rejection)) => {
+                matches!(rejection.code, response::MESSAGE_ILLEGAL | response::LMQ_QUOTA_EXCEEDED)
+            }
+            reason => matches!(reason, SendFailure::Invalid(_)),
+        },
+        TxnError::Reserved { .. } | TxnError::Unsupported { .. } | TxnError::UnreadableOrderRow { .. } => true,
+        _ => false,
+    }
+}
+
+/// Commits the batch and ends its half messages. False: it was rolled back, because another transaction was faster.
+async fn commit(
+    pool: &SdkPool,
+    producer: &ProducerState,
+    rows: &[LinkedRow],
+    mut halves: Vec<UncommittedMessageGuard>,
+) -> Result<bool, DatabaseError> {
+    let mut tx = pool.begin_for_relay().await?;
+    let barrier = pool.barrier(&mut tx).await?;
+    match replace_rows_with_markers(&mut tx, producer, rows).await.map_err(SqlCommitError::classify) {
+        Ok(true) => {}
+        Ok(false) | Err(SqlCommitError::Fenced(_)) => return tx.rollback().await.map(|()| false),
+        Err(error) => return Err(error.into()),
+    }
+    halves.iter_mut().for_each(UncommittedMessageGuard::leave_to_checkback);
+    let outcome = marker::commit_outcome(barrier.confirm_commit(tx.commit().await).await);
+    if let Some(verdict) = outcome.verdict() {
+        if verdict == Verdict::Commit {
+            reach("outbox-between-commit-and-end");
+        }
+        join_all(Vec::from_iter(halves.iter_mut().map(|half| half.end(verdict)))).await;
+    }
+    match outcome {
+        CommitOutcome::Committed => Ok(true),
+        CommitOutcome::Fenced | CommitOutcome::Ended => Ok(false),
+        // Rows and markers have changed together or not at all. The next pass and the checkbacks see which.
+        CommitOutcome::Rejected(error) | CommitOutcome::Unknown(error) => Err(error),
+    }
+}
+
+/// Returns false if a row or an order key has changed since it was read.
+async fn replace_rows_with_markers(
+    tx: &mut SqlTransaction,
+    producer: &ProducerState,
+    rows: &[LinkedRow],
+) -> Result<bool, DatabaseError> {
+    if !tables::outbox::delete(tx, &Vec::from_iter(rows.iter().map(|row| &row.row))).await? {
+        return Ok(false);
+    }
+    let mut predecessors = BTreeMap::<OrderKey, Vec<u8>>::new();
+    for link in rows.iter().flat_map(|row| &row.links) {
+        let predecessor = link.predecessor.map(|id| id.as_bytes().to_vec());
+        predecessors.entry(link.key.clone()).or_insert(predecessor.unwrap_or_default());
+    }
+    let group = producer.producer.group();
+    let locked = tables::order::lock(tx, group, &Vec::from_iter(predecessors.keys().cloned())).await?;
+    if predecessors.iter().any(|(key, predecessor)| locked.rows[key].last_tx_id != *predecessor) {
+        return Ok(false);
+    }
+    let mut markers = Vec::new();
+    for LinkedRow { row: StoredRow { row, .. }, id, links, .. } in rows {
+        let owner = MarkerGroupAndTopic { group, topic: &row.topic };
+        let marker = MarkerInsert { id: *id, owner, keys: &row.keys, database: producer.database_id };
+        markers.push(SdkWrite::OrderedMarker { marker, links, in_caller_transaction: false });
+    }
+    let sql = writes::statements(tx.engine(), &markers).join("; ");
+    tx.run_script(sql).await.map(|_| true)
+}

@@ -1,0 +1,92 @@
+//! What a relay shares with the producer or the program that runs it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::sync::{Notify, watch};
+
+use crate::database::DatabaseError;
+use crate::metrics::MetricSample;
+
+/// The rows of one producer group in an outbox.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OutboxBacklog {
+    /// All rows, including the rejected ones.
+    pub rows: u64,
+    /// The rows that wait for an operator.
+    pub rejected_rows: u64,
+    /// The time since the oldest row was inserted.
+    pub oldest_row_age: Duration,
+    /// Whether any relay holds the group's lease.
+    pub has_relay: bool,
+}
+
+impl OutboxBacklog {
+    /// Returns the gauges `outbox_waiting_rows`, `outbox_rejected_rows`, `outbox_oldest_row_seconds` and `outbox_has_relay`.
+    #[must_use]
+    pub fn samples(&self) -> [MetricSample; 4] {
+        let age = self.oldest_row_age.as_secs();
+        [
+            MetricSample::new("outbox_waiting_rows", "Rows in the outbox, including rejected ones.", self.rows),
+            MetricSample::new("outbox_rejected_rows", "Rows that wait for an operator.", self.rejected_rows),
+            MetricSample::new("outbox_oldest_row_seconds", "Age of the oldest row in the outbox.", age),
+            MetricSample::new("outbox_has_relay", "1 if a relay holds the group's lease.", self.has_relay.into()),
+        ]
+    }
+
+    /// Returns the backlog of two shards together.
+    pub(crate) fn combine(self, other: Self) -> Self {
+        Self {
+            rows: self.rows + other.rows,
+            rejected_rows: self.rejected_rows + other.rejected_rows,
+            oldest_row_age: self.oldest_row_age.max(other.oldest_row_age),
+            has_relay: self.has_relay && other.has_relay,
+        }
+    }
+}
+
+/// What a relay has found at the last renewal of its leases.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RelayStatus {
+    /// Why that renewal has failed.
+    pub(crate) renewal_error: Option<Arc<DatabaseError>>,
+    /// Why the last pass has failed, while the relay leads.
+    pub(crate) pass_error: Option<String>,
+    /// The groups that have rows or a relay.
+    pub(crate) backlogs: BTreeMap<String, OutboxBacklog>,
+}
+
+impl RelayStatus {
+    pub(crate) fn of_group(&self, group: &str) -> OutboxBacklog {
+        self.backlogs.get(group).copied().unwrap_or_default()
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct RelayHandle {
+    pub(super) woken: Notify,
+    pub(super) status: watch::Sender<RelayStatus>,
+}
+
+impl RelayHandle {
+    /// Tells the relay that a row was committed, or soon will be.
+    pub(crate) fn wake(&self) {
+        self.woken.notify_one();
+    }
+
+    /// Changes the status without waking its subscribers, which read it after each renewal.
+    pub(super) fn update(&self, change: impl FnOnce(&mut RelayStatus)) {
+        self.status.send_if_modified(|status| {
+            change(status);
+            false
+        });
+    }
+
+    pub(crate) fn status(&self) -> watch::Ref<'_, RelayStatus> {
+        self.status.borrow()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<RelayStatus> {
+        self.status.subscribe()
+    }
+}

@@ -1,0 +1,258 @@
+//! MySQL and MariaDB as production has them: with replicas, several primaries and strict settings.
+
+use std::sync::Arc;
+use std::{
+    process::Command,
+    sync::atomic::{AtomicU32, Ordering},
+    time::Duration,
+};
+
+use mq_embedded::ClusterOptions;
+use mq_test_support::{TIMEOUT, equal, eventually, workspace};
+use mq_testkit::{
+    child::LoggedChild,
+    database::{DatabaseKind, DatabaseServer},
+    process::is_ready_in,
+};
+use sea_orm::ConnectionTrait;
+use serde_json::Value;
+use sqlx::MySqlPool;
+use txn_sdk::{
+    Consumer, DEFAULT_GROUP, DeliveryResult, Inbox, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Msg,
+    RelayDatabaseOptions, TransactionId, Verdict, simulation,
+};
+
+use crate::{
+    databases::{DatabaseEngine, ScratchDatabase, TestDatabase, TestPoolOptions},
+    inbox::paid,
+    outbox_contract::assert_commit_order,
+    outbox_fixture::{OutboxFixture, TOPIC, expect_database_error, plain_insert},
+    producer::sample,
+};
+
+const OWNER: MarkerGroupAndTopic<'static> = MarkerGroupAndTopic { group: DEFAULT_GROUP, topic: TOPIC };
+
+async fn connect(server: &DatabaseServer, database: Option<&str>) -> ScratchDatabase {
+    ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(database)).await
+}
+
+/// Starts two MySQL servers that are both primaries of one replication group.
+async fn start_group_replication() -> [DatabaseServer; 2] {
+    let members = ["1", "2"].map(|id| {
+        let settings = [
+            ("server-id", id),
+            ("gtid-mode", "ON"),
+            ("enforce-gtid-consistency", "ON"),
+            ("report-host", "127.0.0.1"),
+            ("plugin-load-add", "group_replication.so"),
+            ("group-replication-group-name", "00000000-0000-0000-0000-000000000001"),
+            ("group-replication-start-on-boot", "OFF"),
+            ("group-replication-single-primary-mode", "OFF"),
+            // The other stack would listen on all addresses.
+            ("group-replication-communication-stack", "MYSQL"),
+            // The long timeout keeps the members together on a busy machine.
+            ("group-replication-member-expel-timeout", "180"),
+        ];
+        DatabaseServer::start_with_tcp(DatabaseKind::MySql, &settings).unwrap()
+    });
+    let seed = members[0].tcp().port;
+    for member in &members {
+        let port = member.tcp().port;
+        let join = format!(
+            "SET GLOBAL group_replication_local_address = '127.0.0.1:{port}',
+                GLOBAL group_replication_group_seeds = '127.0.0.1:{seed}', GLOBAL group_replication_bootstrap_group = {};
+            START GROUP_REPLICATION USER = 'root'",
+            port == seed
+        );
+        let admin = connect(member, None).await;
+        admin.run(join.leak()).await;
+        eventually("the member is a primary", async || admin.count("SELECT @@read_only").await == 0).await;
+    }
+    members
+}
+
+async fn open_markers(pool: MySqlPool) -> MarkerStore {
+    Box::pin(MarkerStore::open(pool, OWNER.group, MarkerOptions::default())).await.unwrap()
+}
+
+/// Creates the database on `primary`, and also connects to `other` once that has the tables and the database's id.
+async fn replicated(primary: &DatabaseServer, other: &DatabaseServer) -> (OutboxFixture, ScratchDatabase) {
+    connect(primary, None).await.run("CREATE DATABASE shop").await;
+    let fixture = OutboxFixture::start_with(connect(primary, Some("shop")).await, ClusterOptions::default()).await;
+    open_markers(fixture.database.open().await).await;
+    let pool = MySqlPool::connect_lazy(&other.url(Some("shop"))).unwrap();
+    let id = "SELECT id FROM checkback_database";
+    eventually("the id is replicated", async || sqlx::query(id).fetch_one(&pool).await.is_ok()).await;
+    (fixture, connect(other, Some("shop")).await)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn administrator_writes_nothing_to_a_read_only_replica() {
+    let log = [("log-bin", "binlog"), ("sync-binlog", "1")];
+    let primary = DatabaseServer::start_with_tcp(DatabaseKind::MariaDb, &log).unwrap();
+    let server = DatabaseServer::start(DatabaseKind::MariaDb, &[("server-id", "2"), ("read-only", "ON")]).unwrap();
+    let admin = connect(&server, None).await;
+    let port = primary.tcp().port;
+    let follow = format!("CHANGE MASTER TO master_host = '127.0.0.1', master_port = {port}, master_user = 'root'");
+    admin.run(follow.leak()).await;
+    admin.run("START SLAVE").await;
+    let (fixture, replica) = Box::pin(replicated(&primary, &server)).await;
+
+    let id = TransactionId::born_at(mq_client::now().minus(Duration::from_secs(3600)));
+    let pool = fixture.database.open::<MySqlPool>().await;
+    let tx = simulation::begin(&pool, Some((id, OWNER))).await.unwrap();
+    assert_eq!(open_markers(replica.open().await).await.verdict(id, OWNER).await, Verdict::Unknown);
+    fixture.commit(plain_insert("plain")).await;
+    let waiting = "SELECT count(*) FROM checkback_outbox";
+    eventually("the row is replicated", async || equal(replica.count(waiting).await, 1)).await;
+    let wrong = fixture.relay_on(replica.open::<MySqlPool>().await, RelayDatabaseOptions::default()).await;
+    expect_database_error(&wrong, "read-only").await;
+    wrong.shutdown().await;
+    tx.commit().await.unwrap();
+
+    let _right = fixture.relay::<MySqlPool>().await;
+    fixture.expect_published(&["plain"]).await;
+    let committed = "SELECT count(*) FROM checkback_marker WHERE state = 1";
+    eventually("the replication continues", async || equal(replica.count(committed).await, 2)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relay_works_with_safe_updates() {
+    let fixture = OutboxFixture::start(DatabaseEngine::MariaDb).await;
+    let safe = TestPoolOptions { connections: 2, on_connect: Some("SET sql_safe_updates = 1") };
+    let pool = fixture.database.open_as::<MySqlPool>(safe).await;
+    let _relay = fixture.relay_on(pool, RelayDatabaseOptions::default()).await;
+    fixture.commit_ordered("a", "a1 a2").await;
+    fixture.expect_published(&["a1", "a2"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outbox_keeps_commit_order_with_snapshot_isolation() {
+    let fixture = OutboxFixture::start_with(ScratchDatabase::strict().await, ClusterOptions::default()).await;
+    Box::pin(assert_commit_order::<MySqlPool>(&fixture, None)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outbox_keeps_commit_order_on_two_galera_nodes() {
+    let [first, second] = DatabaseServer::start_galera().unwrap();
+    let (fixture, other) = Box::pin(replicated(&first, &second)).await;
+    Box::pin(assert_commit_order::<MySqlPool>(&fixture, Some(&other))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outbox_keeps_commit_order_on_two_primaries_of_group_replication() {
+    let [first, second] = start_group_replication().await;
+    let (fixture, other) = Box::pin(replicated(&first, &second)).await;
+    Box::pin(assert_commit_order::<MySqlPool>(&fixture, Some(&other))).await;
+}
+
+/// A tombstone on another primary would abort the open transaction instead of waiting for it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_batch_survives_a_checkback_on_another_galera_node() {
+    let [first, second] = DatabaseServer::start_galera().unwrap();
+    let (fixture, other) = Box::pin(replicated(&first, &second)).await;
+    let relay = fixture.relay_on(other.open::<MySqlPool>().await, RelayDatabaseOptions::default()).await;
+    let pool = fixture.database.open::<MySqlPool>().await;
+    let id = TransactionId::born_at(mq_client::now().minus(Duration::from_secs(6)));
+    let tx = simulation::begin(&pool, Some((id, OWNER))).await.unwrap();
+    fixture.abandon_half(id, &open_markers(pool).await, "slow").await;
+    let checks = |answer| sample(&relay.counters(), "txn_check_total", Some(answer));
+    eventually("the relay is asked", async || checks("unknown") + checks("rollback") > 0).await;
+    tx.commit().await.unwrap();
+    fixture.expect_published(&["slow"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn checks_on_two_galera_nodes_do_not_abort_each_other() {
+    const CONFLICTS: &str = "SELECT CAST(sum(variable_value) AS SIGNED) FROM information_schema.global_status
+        WHERE variable_name IN ('wsrep_local_cert_failures', 'wsrep_local_bf_aborts')";
+    let [first, second] = DatabaseServer::start_galera().unwrap();
+    let (fixture, on_second) = Box::pin(replicated(&first, &second)).await;
+    let pool = fixture.database.open::<MySqlPool>().await;
+    let own = open_markers(pool.clone()).await;
+    let other = open_markers(on_second.open().await).await;
+    let id = TransactionId::generate();
+    simulation::begin(&pool, Some((id, OWNER))).await.unwrap().commit().await.unwrap();
+    eventually("the marker is replicated", async || other.verdict(id, OWNER).await == Verdict::Commit).await;
+    for _ in 0..100 {
+        let verdicts = tokio::join!(own.verdict(id, OWNER), other.verdict(id, OWNER));
+        assert_eq!(verdicts, (Verdict::Commit, Verdict::Commit));
+    }
+    for node in [&first, &second] {
+        let conflicts = connect(node, None).await.count(CONFLICTS).await;
+        // A few conflicts are allowed, because two barrier writes pick the same row once in 65,536 times.
+        assert!(conflicts < 5, "{conflicts} conflicts");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inbox_repeats_a_transaction_that_loses_against_another_primary() {
+    const DEPOSIT: &str = "UPDATE balance SET amount = amount + 1";
+    const BALANCE: &str = "SELECT amount FROM balance";
+    // The compiler cannot prove that `eventually` is `Send`, which a handler must be.
+    async fn wait_for_balance(database: &ScratchDatabase, amount: i64) {
+        let started = std::time::Instant::now();
+        while database.count(BALANCE).await != amount {
+            assert!(started.elapsed() < mq_test_support::TIMEOUT, "deposit {amount} was not applied");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+    let [first, second] = start_group_replication().await;
+    let other = connect(&second, None).await;
+    other.run("CREATE DATABASE shop").await;
+    let other = connect(&second, Some("shop")).await;
+    other.run("CREATE TABLE gate (id INT PRIMARY KEY); CREATE TABLE balance (id INT PRIMARY KEY, amount BIGINT)").await;
+    other.run("INSERT INTO balance VALUES (1, 0)").await;
+    let pool = MySqlPool::connect_lazy(&first.url(Some("shop"))).unwrap();
+    eventually("the row is replicated", async || sqlx::query(BALANCE).fetch_one(&pool).await.is_ok()).await;
+    let own = Arc::new(connect(&first, Some("shop")).await);
+    let inbox = Inbox::new(pool);
+    inbox.prepare().await.unwrap();
+
+    let runs = AtomicU32::new(0);
+    let gate = own.lock("LOCK TABLES gate WRITE").await;
+    let consumer = Consumer::builder("127.0.0.1:1").group("ledger").inbox(inbox);
+    let consumer = consumer.with_state(Arc::new((runs, gate, own.clone(), other))).on(
+        "ORDER_PAID",
+        async |(runs, gate, own, other), tx, _: Msg<Value>| {
+            let run = runs.fetch_add(1, Ordering::Relaxed);
+            if run == 1 {
+                gate.execute_unprepared("UNLOCK TABLES").await.unwrap();
+                wait_for_balance(own, 1).await;
+            }
+            MySqlPool::run(tx, DEPOSIT).await?;
+            if run == 0 {
+                // The gate holds this deposit back on the first member, so the certification fails with 3101.
+                other.run("BEGIN; INSERT INTO gate VALUES (1); UPDATE balance SET amount = amount + 1; COMMIT").await;
+            } else if run == 1 {
+                // This deposit aborts the open transaction, whose COMMIT fails with 1180.
+                other.run(DEPOSIT).await;
+                wait_for_balance(own, 2).await;
+            }
+            Ok(())
+        },
+    );
+    assert_eq!(Box::pin(consumer.deliver(paid(1))).await, DeliveryResult::Done);
+    assert_eq!(own.count(BALANCE).await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_that_only_speaks_the_protocol_of_mysql_is_rejected() {
+    // The server has only a Unix socket, and ends with this program.
+    const SERVE: &str =
+        "import pylibseekdb, signal; db = pylibseekdb.open('db'); print('ready', flush=True); signal.pause()";
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("log");
+    let mut python = Command::new(workspace().join("target/seekdb/bin/python"));
+    python.args(["-c", SERVE]).current_dir(directory.path());
+    let mut seekdb = LoggedChild::new("seekdb, which `make test-databases` installs,", log.clone());
+    seekdb.start(&mut python, TIMEOUT, |skipped_bytes| is_ready_in(&log, skipped_bytes)).unwrap();
+
+    let url = format!("mysql://root@localhost/test?socket={}/db/run/sql.sock", directory.path().display());
+    let pool = MySqlPool::connect(&url).await.unwrap();
+    let of_producer = Box::pin(MarkerStore::open(pool.clone(), OWNER.group, MarkerOptions::default())).await.map(drop);
+    for result in [of_producer, Inbox::new(pool).prepare().await] {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("seekdb") && error.contains("is not supported"), "{error}");
+    }
+}
