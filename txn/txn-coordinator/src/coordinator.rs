@@ -1,6 +1,5 @@
 //! The interface of transactions for the broker. `driver` runs them on the store, and the engine decides about them.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -120,7 +119,7 @@ impl StoredHalf {
     /// broker asks `client` first.
     #[must_use]
     pub fn new(new: HalfTransactionFields, appended: &AppendedRecordOffsets, client: Option<ClientId>) -> Self {
-        let HalfTransactionFields { transaction, part, immunity, check_max, is_for_checker, order_digest } = new;
+        let HalfTransactionFields { transaction, part, immunity, check_max, order_digest } = new;
         let (log_offset, offset) = appended.records[0];
         let stored_at = appended.store_timestamp;
         let offset = offset.into();
@@ -134,7 +133,6 @@ impl StoredHalf {
             check_max,
             checks: 0,
             client,
-            is_for_checker,
             order_digest,
         })
     }
@@ -142,12 +140,6 @@ impl StoredHalf {
     #[must_use]
     pub fn offset(&self) -> HalfOffset {
         self.0.offset
-    }
-
-    /// Returns true if its first check is due at once, because its sender gives no verdict.
-    #[must_use]
-    pub fn is_for_checker(&self) -> bool {
-        self.0.is_for_checker
     }
 }
 
@@ -158,14 +150,10 @@ pub struct DueCheck {
     pub producer_group: ByteString,
     /// The topic that the message would be published in.
     pub topic: ByteString,
+    /// The database that has the transaction's marker. It is empty unless the SDK or a relay sent the message.
+    pub database: ByteString,
     /// The client that sent the half message. Any other client of the group may respond as well.
     pub prefer_client: Option<ClientId>,
-    /// The sender gives no verdict. Only a client that reads the markers of the group may get the check.
-    pub is_for_checker: bool,
-    /// The half message names the database that has its marker.
-    pub names_database: bool,
-    /// For a half message that is for a checker: how often the broker has asked, or found nobody to ask.
-    pub earlier_attempts: u32,
     pub attempt: u32,
     pub request: CheckRequest,
 }
@@ -319,17 +307,9 @@ impl Coordinator {
         self.0.checked(results.into_iter().map(|(half, result, client)| (half, result, participant(client))))
     }
 
-    /// Makes the checks of `group` due that are for its checkers, or have found no producer. Call it when a checker
-    /// connects or disconnects, or a producer becomes reachable.
-    pub fn checkers_changed(&self, group: String) {
-        self.0.state.lock().apply(self.0.clock.now(), StateMachineInput::CheckersChanged(group));
-    }
-
-    /// Counts the transactions of each group that are for a checker, and whose last check found none. It returns
-    /// the first 20 groups by name.
-    #[must_use]
-    pub fn groups_without_checker(&self) -> BTreeMap<Arc<str>, u64> {
-        self.0.state.lock().engine.groups_without_checker()
+    /// Repeats the checks of `group` that have found no producer. Call it when one of its producers becomes reachable.
+    pub fn producer_reachable(&self, group: String) {
+        self.0.state.lock().apply(self.0.clock.now(), StateMachineInput::ProducerReachable(group));
     }
 
     /// Changes the schedule. A check that is planned already keeps its time, and the one after it follows the new schedule.

@@ -8,11 +8,7 @@
 //! of them. They are either copies of one message or the parts of a set. A commit ends all of them, and publishes each
 //! message once. A rollback ends the whole set, but only the copy that it names, because another copy may be a new
 //! attempt. A half message that follows a verdict in the log begins a new transaction.
-//!
-//! A half message that is for a checker gets no verdict from its sender, and has a schedule of its own
-//! (`check_schedule.rs`).
 
-mod check_schedule;
 mod ended_cache;
 mod half_map;
 mod interface;
@@ -30,14 +26,12 @@ use crate::types::{
     RecordPosition, TransactionKey, Verdict, VerdictRejection,
 };
 use crate::verdicts::{OutcomeTable, ParkedCopyOutcomeTable};
-use check_schedule::CheckKind;
 use ended_cache::{EndedTransaction, EndedTransactionCache};
 use names::NameInterner;
-use open_transaction::{MessagePartBitSet, MissingPartsError, OpenTransaction};
+use open_transaction::{CheckKind, MessagePartBitSet, MissingPartsError, OpenTransaction};
 use order_index::OrderIndex;
 use table::{TableSlot, TransactionTable};
 
-pub(crate) use check_schedule::CheckSchedule;
 pub use interface::{
     CheckCount, EndInput, HalfMetadata, ParkedCopyState, PendingTransaction, StateMachineAction, StateMachineInput,
 };
@@ -85,8 +79,8 @@ impl TransactionStateMachine {
             StateMachineInput::Due => return self.due(now),
             StateMachineInput::CheckSent(half, result) => self.check_sent(half, result, now),
             StateMachineInput::CheckNow(half) => self.check_now(half, now),
-            StateMachineInput::CheckersChanged(group) => self.checkers_changed(&group, now),
-            StateMachineInput::StoreUnavailable { half, age } => self.store_unavailable(half, age, now),
+            StateMachineInput::ProducerReachable(group) => self.producer_reachable(&group, now),
+            StateMachineInput::StoreUnavailable { half, age } => self.store_unavailable(half, age),
             StateMachineInput::Counted(half, count) => self.counted(half, count, now),
             StateMachineInput::Decided(half, outcome, at) => self.decided(half, outcome, at, now),
             StateMachineInput::Written(half_messages, outcome, at) => self.written(&half_messages, outcome, at, now),
@@ -151,7 +145,6 @@ impl TransactionStateMachine {
         let group = self.names.intern(half.transaction.group());
         let mut open = OpenTransaction::new(group, half.transaction.digest(), half.offset, half.part, due);
         (open.checks, open.check_max) = (count(half.checks), half.check_max.unwrap_or(0));
-        open.schedule = CheckSchedule::new(half.is_for_checker);
         if let Some(ended) = ended {
             open.decided = Some(ended.outcome);
             open.add_done(ended.done);
@@ -206,14 +199,10 @@ impl TransactionStateMachine {
             // An Apache broker sent the last check already, and its response may still come.
             return self.rules.check_interval;
         }
-        let sender_time = half.immunity.max(self.rules.timeout).saturating_sub(now.since(half.stored_at));
-        CheckSchedule::new(half.is_for_checker).first_check_delay(sender_time)
+        half.immunity.max(self.rules.timeout).saturating_sub(now.since(half.stored_at))
     }
 
     fn end(&mut self, end: EndInput) -> Option<StateMachineAction> {
-        if end.verdict == Verdict::Unknown && end.on_disk.is_ok() {
-            self.count_unknown(end.half);
-        }
         match self.decide_verdict(end) {
             Ok(action) => {
                 self.counters.repeated += u64::from(matches!(action, Some(StateMachineAction::Acknowledge(_))));
@@ -227,16 +216,6 @@ impl TransactionStateMachine {
                 }
                 Some(StateMachineAction::Reject(rejection))
             }
-        }
-    }
-
-    /// Counts the check that a checker has responded to with "unknown".
-    fn count_unknown(&mut self, half: HalfOffset) {
-        let Some(slot) = self.table.slot_of(half) else { return };
-        let check_max = count(self.check_max(slot));
-        let open = self.table.get_mut(slot);
-        if open.schedule.counts_unknown() && open.checks < check_max {
-            open.checks += 1;
         }
     }
 
@@ -297,7 +276,6 @@ impl TransactionStateMachine {
     /// Decides about a transaction that is due.
     fn decide_due(&mut self, slot: TableSlot, kind: CheckKind) -> StateMachineAction {
         let check_max = self.check_max(slot);
-        let lacks_checker = self.table.lacks_checker(slot);
         let (rules, names, open) = (&self.rules, &self.names, self.table.get_mut(slot));
         if let Some(outcome) = open.decided {
             return StateMachineAction::Close { copies: open.unfinished(), ends: open.half_messages(), outcome };
@@ -310,7 +288,7 @@ impl TransactionStateMachine {
         }
         let is_expired = open.attempts > 0 && rules.check_interval.saturating_mul(open.attempts) >= rules.retention;
         if is_expired && kind == CheckKind::Regular {
-            return park(open.schedule.expiry_reason(lacks_checker));
+            return park(ParkReason::NoProducer);
         }
         open.check_in_flight = Some(kind);
         StateMachineAction::Check {
@@ -324,25 +302,23 @@ impl TransactionStateMachine {
         let Some(slot) = self.table.slot_of(half) else { return };
         let open = self.table.get_mut(slot);
         let Some(kind) = open.check_in_flight.take() else { return };
-        let schedule = open.schedule;
-        if kind == CheckKind::Regular {
-            let CheckCount { checks, attempts } = schedule.count_sent(open.count_of_checks(), result);
-            open.checks = checks;
-            open.attempts = attempts;
+        let lacks_producer = matches!(result, CheckSendResult::NoProducer | CheckSendResult::Unconfirmed);
+        if kind == CheckKind::Regular && result == CheckSendResult::Delivered {
+            open.checks = open.checks.saturating_add(1);
+            open.attempts = 0;
+        } else if kind == CheckKind::Regular && lacks_producer {
+            open.attempts = open.attempts.saturating_add(1);
         }
-        let throttled_before = std::mem::take(&mut open.throttled);
         match result {
             CheckSendResult::Delivered => self.counters.checks_sent += 1,
             CheckSendResult::NoProducer | CheckSendResult::Unconfirmed => self.counters.no_producer += 1,
             CheckSendResult::Throttled => {
                 self.counters.throttled += 1;
-                open.throttled = throttled_before.saturating_add(1);
-                let due = open.due.min(now.plus(schedule.throttle_delay(throttled_before)));
+                let due = open.due.min(now.plus(THROTTLE_DELAY));
                 self.table.set_due(slot, due);
             }
         }
-        self.table.set_lacks_checker(slot, schedule.lacks_checker(result));
-        self.table.set_lacks_producer(slot, schedule.lacks_producer(result));
+        self.table.set_lacks_producer(slot, lacks_producer);
     }
 
     fn check_now(&mut self, half: HalfOffset, now: UnixMillis) {
@@ -352,11 +328,10 @@ impl TransactionStateMachine {
         }
     }
 
-    /// Makes the checks of a group due that may have been lost with a checker, or have found nobody to answer them.
-    fn checkers_changed(&mut self, group: &str, now: UnixMillis) {
+    /// Repeats the checks of a group that have found no producer.
+    fn producer_reachable(&mut self, group: &str, now: UnixMillis) {
         let Some(group) = self.names.lookup(group) else { return };
-        let unanswered = self.table.for_checkers().chain(self.table.without_producer());
-        let waiting = unanswered.filter(|open| open.group == group && open.due > now);
+        let waiting = self.table.without_producer().filter(|open| open.group == group && open.due > now);
         let slots: Vec<TableSlot> = waiting.filter_map(|open| self.table.slot_of(open.first())).collect();
         for slot in slots {
             self.table.add_extra_check(slot, now);
@@ -365,20 +340,11 @@ impl TransactionStateMachine {
 
     /// Restarts the count of checks, so that an outage parks nothing. The age limits how long a half message stays open
     /// that way.
-    fn store_unavailable(&mut self, half: HalfOffset, age: std::time::Duration, now: UnixMillis) {
-        if age >= self.rules.retention {
-            return;
-        }
-        let Some(slot) = self.table.slot_of(half) else { return };
-        let open = self.table.get_mut(slot);
-        open.checks = 0;
-        // The response may come before the result of the send is reported.
-        let attempts = open.attempts.saturating_add(u32::from(open.check_in_flight == Some(CheckKind::Regular)));
-        if let Some(delay) = open.schedule.outage_delay(attempts) {
-            let due = open.due.min(now.plus(delay));
-            // The repetition is a regular check. Otherwise each response would cause another one.
-            self.table.end_extra_checks(slot);
-            self.table.set_due(slot, due);
+    fn store_unavailable(&mut self, half: HalfOffset, age: std::time::Duration) {
+        if age < self.rules.retention
+            && let Some(slot) = self.table.slot_of(half)
+        {
+            self.table.get_mut(slot).checks = 0;
         }
     }
 
@@ -489,6 +455,9 @@ impl TransactionStateMachine {
 
 /// The shortest interval. With zero, a tick would never end.
 const MIN_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(1);
+/// Pause for a transaction whose clients have too many unanswered checks. Clients respond to thousands of checks a
+/// second, but each attempt reads the half message from the log again.
+const THROTTLE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Adds a half message to an open transaction. `due` is the time at which the half message alone would be checked.
 fn join(open: &mut OpenTransaction, half: &HalfMetadata, due: UnixMillis, check_max: u32) {

@@ -72,7 +72,6 @@ impl Harness {
                     immunity: Duration::from_secs(option("immunity").map_or(0, |s| s.parse().unwrap())),
                     checks: option("checks").map_or(0, |s| s.parse().unwrap()),
                     client: option("client").map(Into::into),
-                    is_for_checker: words.contains(&"checker"),
                     order_digest: None,
                 })
             }
@@ -107,7 +106,7 @@ impl Harness {
                 StateMachineInput::StoreUnavailable { half: half(), age: self.now.since(UnixMillis(1_000_000_000)) }
             }
             "now" => StateMachineInput::CheckNow(half()),
-            "checkers" => StateMachineInput::CheckersChanged(words[1].to_owned()),
+            "reachable" => StateMachineInput::ProducerReachable(words[1].to_owned()),
             "counted" => StateMachineInput::Counted(
                 half(),
                 CheckCount {

@@ -1,6 +1,5 @@
 //! Turns a prepared message into a half message, and a half message into the published message or a check. Pure.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +9,6 @@ use mq_protocol::message_id::offset_id;
 use mq_protocol::properties::{self, MAX_PROPERTIES_BYTES, name};
 use mq_protocol::record::{self, Message, StoredMessage};
 use mq_protocol::{ByteString, sys_flag, topic};
-use smallvec::SmallVec;
 
 use crate::engine::HalfMetadata;
 use crate::moved_half::first_stored_at;
@@ -80,7 +78,6 @@ pub struct HalfTransactionFields {
     pub(crate) part: MessagePartNumber,
     pub(crate) immunity: Duration,
     pub(crate) check_max: Option<u16>,
-    pub(crate) is_for_checker: bool,
     pub(crate) order_digest: Option<OrderDigest>,
 }
 
@@ -119,10 +116,6 @@ pub fn make_half(message: Message) -> Result<(Message, HalfTransactionFields), H
             name => txn.add(name, value),
         }
         properties::push(&mut text, name, value);
-    }
-    if let (None, Some(group)) = (txn.group, txn.checker_group) {
-        txn.group = Some(group);
-        properties::push(&mut text, name::PRODUCER_GROUP, group);
     }
     txn.check()?;
     if let Some(delay) = delayed {
@@ -184,7 +177,6 @@ pub(crate) fn read_half(stored: &StoredMessage) -> Result<HalfMetadata, InvalidH
         check_max: txn.check_max(),
         checks: checks.unwrap_or(0),
         client: None,
-        is_for_checker: txn.checker_group.is_some(),
         order_digest: txn.order_digest(topic),
     })
 }
@@ -210,10 +202,8 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
     let mut real_topic = None;
     let mut queue_id = None;
     let mut delay_ms: Option<i64> = None;
-    let mut is_for_checker = false;
     let mut order_key = None;
     let mut sharding_key = None;
-    let mut marker_properties = SmallVec::<[Range<usize>; 2]>::new();
     let mut text = String::with_capacity(half.message.properties.len());
     for (name, value) in properties::pairs(&half.message.properties) {
         match name {
@@ -233,19 +223,7 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
                 properties::push(&mut text, name::WAITED_MS, value);
             }
             name::MOVED_FROM => {}
-            name::CHECKER_GROUP => is_for_checker = true,
-            name::TRANSACTION_PREPARED | name::SDK_TRANSACTION => {
-                let start = text.len();
-                properties::push(&mut text, name, value);
-                marker_properties.push(start..text.len());
-            }
             name => properties::push(&mut text, name, value),
-        }
-    }
-    if is_for_checker {
-        // A consumer that forwards the message must not make a half message that the old marker decides.
-        for range in marker_properties.into_iter().rev() {
-            text.replace_range(range, "");
         }
     }
     // The order key replaces a sharding key that was copied from a consumed message.

@@ -122,13 +122,6 @@ fn the_real_message_is_what_the_client_sent_marked_as_committed() {
 }
 
 #[test]
-fn real_message_loses_the_marker_properties_on_both_sides_of_the_checker_group() {
-    let contract = [(name::SDK_TRANSACTION, "1"), (name::CHECKER_GROUP, "g"), ("KEYS", "k"), (name::SDK_DATABASE, "2")];
-    let real = real_message(&stored(make_half(with(&contract)).unwrap().0), 0).unwrap().message;
-    assert_eq!(text(&real.parsed_properties()), "PGROUP=g UNIQ_KEY=K1 TAGS=x KEYS=k __transactionId__=K1");
-}
-
-#[test]
 fn a_parked_copy_can_be_found_and_resumed() {
     let half = stored(make_half(with(&[])).unwrap().0);
     let copy = parked_copy(&half, 15, None, &[]);

@@ -117,10 +117,6 @@ impl TransactionHistory {
         self.events.push_back(HistoryEvent { at, half, what, by, before });
     }
 
-    pub(crate) fn has_events(&self, half: HalfOffset) -> bool {
-        self.last.contains_key(&half)
-    }
-
     pub(crate) fn is_published_by_successor(&self, half: HalfOffset) -> bool {
         self.events_of(half).any(|(_, event)| matches!(event.what, HistoryEventKind::PublishedBySuccessor(_)))
     }

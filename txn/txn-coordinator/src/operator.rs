@@ -66,8 +66,6 @@ pub struct HalfSummary {
     pub client: Option<String>,
     /// The address that it came from.
     pub born_host: String,
-    /// Its sender gives no verdict: a checker of the group does.
-    pub is_for_checker: bool,
 }
 
 /// A half message. It has no outcome, except in [`TransactionDetails`].
@@ -389,7 +387,6 @@ fn summary(record: &StoredMessage, client: Option<String>) -> HalfSummary {
         born_at: message.born_timestamp,
         client,
         born_host: message.born_host.to_string(),
-        is_for_checker: message.property(name::CHECKER_GROUP).is_some(),
     }
 }
 

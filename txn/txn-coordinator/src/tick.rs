@@ -24,8 +24,6 @@ struct PlannedCheck {
     half: HalfOffset,
     client: Option<ClientId>,
     attempt: u32,
-    earlier_attempts: u32,
-    is_for_checker: bool,
 }
 
 impl CoordinatorInner {
@@ -40,9 +38,7 @@ impl CoordinatorInner {
             for action in state.step(now, StateMachineInput::Due) {
                 match action {
                     StateMachineAction::Check { half, client, attempt } => {
-                        let earlier_attempts = state.engine.count(half).map_or(0, |count| count.attempts);
-                        let is_for_checker = state.engine.is_for_checker(half);
-                        planned_checks.push(PlannedCheck { half, client, attempt, earlier_attempts, is_for_checker });
+                        planned_checks.push(PlannedCheck { half, client, attempt });
                     }
                     StateMachineAction::Close { copies, ends, outcome } => {
                         plans.extend(self.close(&mut state, &copies, ends, outcome, now));
@@ -110,10 +106,6 @@ impl CoordinatorInner {
             .read(planned.half)
             .unwrap_or_else(|lost| self.state.lock().quarantine_lost_half(planned.half, &lost, now))?;
         if !is_below_high_watermark(&self.store, &record) {
-            if planned.is_for_checker {
-                // A new master waits for its replicas. The consumers must not wait a whole interval for that.
-                self.state.lock().apply(now, StateMachineInput::CheckSent(planned.half, CheckSendResult::Throttled));
-            }
             return None;
         }
         let request = half::check_request(&record, planned.attempt, &self.options.broker_name)?;
@@ -122,10 +114,8 @@ impl CoordinatorInner {
             half: planned.half,
             producer_group: property(name::PRODUCER_GROUP),
             topic: property(name::REAL_TOPIC),
+            database: property(name::SDK_DATABASE),
             prefer_client: planned.client,
-            is_for_checker: planned.is_for_checker,
-            names_database: record.message.property(name::SDK_DATABASE).is_some(),
-            earlier_attempts: planned.earlier_attempts,
             attempt: planned.attempt,
             request,
         })
@@ -182,21 +172,17 @@ impl CoordinatorInner {
                 let before = state.engine.count(half);
                 state.apply(now, StateMachineInput::CheckSent(half, result));
                 let Some(after) = state.engine.count(half) else { continue };
-                let Some(schedule) = state.engine.check_schedule(half) else { continue };
                 let what = match result {
-                    // Such checks would push all others out of the history and the journal.
-                    CheckSendResult::Delivered
-                        if schedule.is_routine_check(after) && !state.history.has_events(half) =>
-                    {
-                        continue;
+                    // Only an extra check leaves attempts. It has the number of the next regular check.
+                    CheckSendResult::Delivered => {
+                        HistoryEventKind::CheckSent { attempt: u32::from(after.checks) + u32::from(after.attempts > 0) }
                     }
-                    CheckSendResult::Delivered => HistoryEventKind::CheckSent { attempt: schedule.check_number(after) },
                     CheckSendResult::Unconfirmed => HistoryEventKind::UncountedCheckSent,
                     CheckSendResult::NoProducer => HistoryEventKind::NoProducer,
                     CheckSendResult::Throttled => continue,
                 };
                 state.history.record(now, half, what, by);
-                if schedule.is_worth_saving(after, step) && Some(after) != before {
+                if after.attempts.is_multiple_of(step) && Some(after) != before {
                     counts.push((half, after));
                 }
             }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use mq_protocol::fingerprint::MessageContentHash;
 use mq_protocol::properties::{self, MAX_ORDER_KEY_BYTES, Properties, name};
 use mq_protocol::record::Message;
-use mq_protocol::topic;
 
 use crate::half::{HalfError, HalfTransactionFields};
 use crate::types::{MessagePartNumber, OrderDigest, OrderId, TransactionKey};
@@ -31,7 +30,6 @@ pub(crate) struct TxnProperties<'t> {
     pub(crate) order_key: Option<&'t str>,
     pub(crate) order_after: Option<&'t str>,
     pub(crate) order_home: Option<&'t str>,
-    pub(crate) checker_group: Option<&'t str>,
     pub(crate) marker_id: Option<&'t str>,
     pub(crate) database: Option<&'t str>,
 }
@@ -48,7 +46,6 @@ impl<'t> TxnProperties<'t> {
             name::ORDER_KEY => &mut self.order_key,
             name::ORDER_AFTER => &mut self.order_after,
             name::ORDER_HOME => &mut self.order_home,
-            name::CHECKER_GROUP => &mut self.checker_group,
             name::SDK_TRANSACTION => &mut self.marker_id,
             name::SDK_DATABASE => &mut self.database,
             name::CHECK_IMMUNITY_SECONDS => return self.immunity = parse_immunity(value),
@@ -68,7 +65,7 @@ impl<'t> TxnProperties<'t> {
             return Some(TransactionKey::shared(group, shared_id));
         }
         let content = match (self.marker_id, self.database) {
-            // Our libraries write a marker for each message, so it identifies the message whatever a retry adds.
+            // The SDK writes a marker for each message, so it identifies the message whatever a retry adds.
             (Some(marker_id), Some(_)) => MessageContentHash::new([("marker", marker_id)], &message.body),
             // Other senders reuse ids. No consumer gets a discarded copy, so it must not differ in any user property.
             _ => MessageContentHash::new(properties::pairs(stored_properties), &message.body),
@@ -91,7 +88,6 @@ impl<'t> TxnProperties<'t> {
             part: self.part(),
             immunity: self.immunity,
             check_max: self.check_max(),
-            is_for_checker: self.checker_group.is_some(),
             order_digest: self.order_digest(topic),
         }
     }
@@ -115,17 +111,6 @@ impl<'t> TxnProperties<'t> {
             value: value.chars().take(64).collect(),
             expected,
         };
-        if let Some(group) = self.checker_group {
-            topic::check_group(group).map_err(|_| malformed(name::CHECKER_GROUP, group, "the name of a group"))?;
-            if self.group != Some(group) {
-                return Err(malformed(name::CHECKER_GROUP, group, "equal to the property PGROUP"));
-            }
-            if self.shared_id.is_some() {
-                return Err(malformed(name::CHECKER_GROUP, group, "absent from messages that share a verdict"));
-            }
-            self.marker_id.ok_or(HalfError::Missing(name::SDK_TRANSACTION))?;
-            self.database.ok_or(HalfError::Missing(name::SDK_DATABASE))?;
-        }
         match (check_length(name::SHARED_ID, self.shared_id, MAX_NAME_BYTES)?, self.part) {
             (None, None) => {}
             (Some(_), None) => return Err(HalfError::Missing(name::PART)),

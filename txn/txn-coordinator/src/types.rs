@@ -239,8 +239,6 @@ pub enum ParkReason {
     NoVerdict,
     /// For the whole of `fileReservedTime` no check counted: the group had no client with a known checker.
     NoProducer,
-    /// Checkers were asked for the whole of `fileReservedTime`. The transaction stayed open, or they did not respond.
-    Expired,
 }
 
 impl ParkReason {
@@ -250,7 +248,6 @@ impl ParkReason {
         match self {
             Self::NoVerdict => "no verdict",
             Self::NoProducer => "no known checker connected",
-            Self::Expired => "no verdict in time",
         }
     }
 }
@@ -260,7 +257,6 @@ impl fmt::Display for ParkReason {
         f.write_str(match self {
             Self::NoVerdict => "no check returned a verdict",
             Self::NoProducer => "no producer with a known checker was connected",
-            Self::Expired => "no checker gave a verdict within fileReservedTime",
         })
     }
 }
@@ -268,8 +264,7 @@ impl fmt::Display for ParkReason {
 /// The result of a check that the broker was to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckSendResult {
-    /// Its bytes were handed to a live connection. Only this counts toward the limit, unless the half message is for a
-    /// checker.
+    /// Its bytes were handed to a live connection. Only this counts toward the limit.
     Delivered,
     /// Only a client that may have no checker got it. Such a client drops a check silently, so this counts like
     /// [`CheckSendResult::NoProducer`].

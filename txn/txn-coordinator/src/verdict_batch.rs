@@ -64,12 +64,7 @@ impl CoordinatorInner {
                 let record = state.unsaved_state.moved.read(&self.store, request.half);
                 found = record.map(|record| record.ok_or(VerdictRejection::NoSuchHalf));
             }
-            // Every half message for a checker is checked. Their verdicts would push all others out of the history.
-            let has_history = if state.engine.is_for_checker(request.half) {
-                state.history.has_events(request.half)
-            } else {
-                state.engine.was_checked(request.half)
-            };
+            let has_history = state.engine.was_checked(request.half);
             let decision = found.map_err(EndError::from).and_then(|found| {
                 let mut decision = self.decide(&mut state, request, &found, check, now)?;
                 if matches!(decision, EndTransactionAction::Append(_))

@@ -35,7 +35,6 @@ fn half(number: u64) -> HalfMetadata {
         immunity: Duration::ZERO,
         check_max: None,
         checks: 0,
-        is_for_checker: false,
         order_digest: None,
         client: Some(format!("10.1.1.{}@1#2", number % 100).into()),
     }

@@ -18,16 +18,6 @@ impl<'t> RuntimeStats<'t> {
         self.text(name)?.parse().ok()
     }
 
-    /// Returns the producer groups that have half messages and no checker, each with the number of its half messages.
-    #[must_use]
-    pub fn groups_without_checker(self) -> Vec<(String, u64)> {
-        let parse = |entry: &str| {
-            let (group, count) = entry.split_once('=')?;
-            Some((group.to_owned(), count.parse::<u64>().ok()?))
-        };
-        self.text("groupsWithoutChecker").unwrap_or_default().split(',').filter_map(parse).collect()
-    }
-
     /// Returns how much a counter has grown between two of its readings.
     #[must_use]
     pub fn difference(self, from: &str, to: &str) -> Option<u64> {

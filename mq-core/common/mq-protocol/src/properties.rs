@@ -83,10 +83,7 @@ pub mod name {
     pub const SDK_TRANSACTION: &str = "CHECKBACK_TX_ID";
     /// The database that knows the outcome of the transaction.
     pub const SDK_DATABASE: &str = "CHECKBACK_DATABASE";
-    /// The producer group whose checkers decide this half message. Its sender gives no verdict, and wrote the marker
-    /// before the send.
-    pub const CHECKER_GROUP: &str = "CHECKBACK_CHECKER_GROUP";
-    /// On a message from an SDK's outbox: the transaction that wrote it there.
+    /// On a message from an outbox: the `id` of its row. Each attempt of a relay has the same one.
     pub const SDK_OUTBOX_TRANSACTION: &str = "CHECKBACK_OUTBOX_TX_ID";
     /// What made the producer send the message: `{Unix milliseconds} {text}`.
     pub const CAUSE: &str = "CHECKBACK_CAUSE";

@@ -27,8 +27,6 @@ pub const MAX_OPEN_CLIENT_CALLS: usize = 4096;
 /// Limit of outstanding checks of half messages on one connection. At the limit its checks wait and are not counted.
 /// Checkback's client handles 256 at once and drops further ones, which would count as checks nevertheless.
 pub const MAX_OUTSTANDING_CHECKS: usize = 200;
-/// The limit for a dedicated checker, which holds a check while its transaction is open. Its client handles 4,096.
-pub const MAX_OUTSTANDING_CHECKS_OF_CHECKER: usize = 2048;
 /// Limit of one connection's requests on the blocking pool. At the limit its socket is not read, and its held pulls and
 /// pops are not retried.
 pub const MAX_BLOCKING_PER_CONNECTION: usize = 32;

@@ -25,8 +25,6 @@ pub struct HalfMetadata {
     /// Checks that an Apache broker counted in the record.
     pub checks: u32,
     pub client: Option<ClientId>,
-    /// `CHECKBACK_CHECKER_GROUP`: its sender gives no verdict, so only a check ends it.
-    pub is_for_checker: bool,
     /// `None`: it has no order key.
     pub order_digest: Option<OrderDigest>,
 }
@@ -67,8 +65,8 @@ pub enum StateMachineInput {
     CheckSent(HalfOffset, CheckSendResult),
     /// An operator wants a check about this half message now.
     CheckNow(HalfOffset),
-    /// A checker of this group has connected or disconnected, or one of its producers has become reachable.
-    CheckersChanged(String),
+    /// A producer of this group has become reachable.
+    ProducerReachable(String),
     /// A producer could not respond to a check, because its store is unavailable. `age` is the age of the half message.
     StoreUnavailable {
         half: HalfOffset,

@@ -2,7 +2,6 @@
 
 use mq_protocol::ids::UnixMillis;
 
-use super::check_schedule::{CheckKind, CheckSchedule};
 use super::interface::{CheckCount, HalfMetadata};
 use super::names::NameId;
 use crate::types::{HalfOffset, HalfOffsets, KeyDigest, MessagePartNumber, Outcome};
@@ -29,6 +28,15 @@ impl MessagePartBitSet {
     }
 }
 
+/// Why a check is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CheckKind {
+    Regular,
+    /// A producer has become reachable. The check is no attempt, and does not move the next regular check. So
+    /// reconnections neither hasten nor postpone the parking.
+    Extra,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct OpenTransaction {
     pub(super) group: NameId,
@@ -48,10 +56,6 @@ pub(super) struct OpenTransaction {
     pub(super) check_max: u16,
     /// The check that is being sent, until its result is known.
     pub(super) check_in_flight: Option<CheckKind>,
-    /// The schedule does not change while the transaction is in the table.
-    pub(super) schedule: CheckSchedule,
-    /// Throttled attempts in a row.
-    pub(super) throttled: u8,
     /// The outcome, if it is in the log and some half messages lack their OP record.
     pub(super) decided: Option<Outcome>,
 }
@@ -124,14 +128,8 @@ impl OpenTransaction {
             checks: 0,
             check_max: 0,
             check_in_flight: None,
-            schedule: CheckSchedule::Producer,
-            throttled: 0,
             decided: None,
         }
-    }
-
-    pub(super) fn is_for_checker(&self) -> bool {
-        self.schedule == CheckSchedule::Checker
     }
 
     pub(super) fn count_of_checks(&self) -> CheckCount {

@@ -27,11 +27,7 @@ pub(super) struct TransactionTable {
     /// A binary heap, ordered by due time and then by oldest half message. Each transaction knows its place in it.
     schedule: Vec<TableSlot>,
     hasher: RandomState,
-    /// The number of transactions that are for a checker.
-    for_checkers: usize,
-    /// Those of them whose last attempt found no checker.
-    without_checker: BTreeSet<TableSlot>,
-    /// The transactions that are for a producer, and whose last attempt found none.
+    /// The transactions whose last attempt found no producer.
     without_producer: BTreeSet<TableSlot>,
     /// When the next regular check is due, for the transactions that have got an extra check since the last one.
     regular_due: BTreeMap<TableSlot, UnixMillis>,
@@ -53,28 +49,6 @@ impl TransactionTable {
 
     pub(super) fn all(&self) -> impl Iterator<Item = &OpenTransaction> {
         self.chunks.iter().flatten().flatten()
-    }
-
-    /// Returns the undecided transactions that are for a checker. It visits all transactions if there is one.
-    pub(super) fn for_checkers(&self) -> impl Iterator<Item = &OpenTransaction> {
-        self.all().filter(|open| open.is_for_checker()).take(self.for_checkers).filter(|open| open.decided.is_none())
-    }
-
-    /// Returns the undecided transactions whose last attempt found no checker. It visits no others.
-    pub(super) fn without_checker(&self) -> impl Iterator<Item = &OpenTransaction> {
-        self.without_checker.iter().map(|slot| self.get(*slot)).filter(|open| open.decided.is_none())
-    }
-
-    pub(super) fn lacks_checker(&self, slot: TableSlot) -> bool {
-        self.without_checker.contains(&slot)
-    }
-
-    pub(super) fn set_lacks_checker(&mut self, slot: TableSlot, lacks_checker: bool) {
-        if lacks_checker {
-            self.without_checker.insert(slot);
-        } else {
-            self.without_checker.remove(&slot);
-        }
     }
 
     /// Returns the undecided transactions whose last attempt found no producer. It visits no others.
@@ -131,7 +105,6 @@ impl TransactionTable {
 
     pub(super) fn insert(&mut self, open: OpenTransaction) -> TableSlot {
         let slot = self.free.pop().unwrap_or_else(|| self.grow());
-        self.for_checkers += usize::from(open.is_for_checker());
         let (first, key) = (open.first(), self.hasher.hash_one((open.group, open.digest)));
         self.chunks[slot as usize / CHUNK][slot as usize % CHUNK] = Some(open);
         let Self { chunks, by_key, hasher, .. } = self;
@@ -168,9 +141,7 @@ impl TransactionTable {
         entry.expect("an open transaction is found by its key").remove();
         self.free.push(slot);
         self.without_producer.remove(&slot);
-        self.without_checker.remove(&slot);
         self.regular_due.remove(&slot);
-        self.for_checkers -= usize::from(open.is_for_checker());
         open
     }
 

@@ -1,23 +1,17 @@
 //! Reads the engine's state, for the driver, for metrics and for operators.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use mq_protocol::ids::{QueueOffset, UnixMillis};
 
 use super::names::NameId;
 use super::{
-    CheckCount, CheckSchedule, CheckSettingsAndLimits, EndInput, OrderIndex, ParkedCopyState, PendingTransaction,
-    StateMachineAction, TransactionCounters, TransactionStateMachine,
+    CheckCount, CheckSettingsAndLimits, EndInput, OrderIndex, ParkedCopyState, PendingTransaction, StateMachineAction,
+    TransactionCounters, TransactionStateMachine,
 };
 use crate::types::{
     HalfOffset, HalfOffsets, KeyDigest, MessagePartNumber, Outcome, ParkedCopyOutcome, RecordPosition, TransactionKey,
     Verdict, VerdictRejection,
 };
 use crate::verdicts::{OutcomeTable, ParkedCopyOutcomeTable};
-
-/// Limit of the groups that are reported to lack a checker. Clients choose the names, and each is a series of a metric.
-const MAX_LISTED_GROUPS: usize = 20;
 
 impl TransactionStateMachine {
     /// Returns when the next [`StateMachineInput::Due`] has something to do.
@@ -136,31 +130,6 @@ impl TransactionStateMachine {
     pub fn was_checked(&self, half: HalfOffset) -> bool {
         let open = self.table.slot_of(half).map(|slot| self.table.get(slot));
         open.is_some_and(|open| open.checks > 0 || open.attempts > 0)
-    }
-
-    /// Says whether a half message is open and gets no verdict from its sender.
-    #[must_use]
-    pub fn is_for_checker(&self, half: HalfOffset) -> bool {
-        self.check_schedule(half) == Some(CheckSchedule::Checker)
-    }
-
-    /// Returns the schedule of an open half message.
-    pub(crate) fn check_schedule(&self, half: HalfOffset) -> Option<CheckSchedule> {
-        self.table.slot_of(half).map(|slot| self.table.get(slot).schedule)
-    }
-
-    /// Counts the transactions of each group that are for a checker, and whose last check found none. It returns
-    /// the first 20 groups by name.
-    #[must_use]
-    pub fn groups_without_checker(&self) -> BTreeMap<Arc<str>, u64> {
-        let mut groups = BTreeMap::<Arc<str>, u64>::new();
-        for open in self.table.without_checker() {
-            *groups.entry(self.names.text(open.group).clone()).or_default() += 1;
-            if groups.len() > MAX_LISTED_GROUPS {
-                groups.pop_last();
-            }
-        }
-        groups
     }
 
     /// Returns how often the broker checked the transaction of an open half message.

@@ -164,17 +164,3 @@ fn invalid_half_records_are_quarantined_without_blocking_others() {
     }
     assert_eq!(harness.end(last, "last", Verdict::Commit).unwrap().effect, VerdictEffect::Decided(Outcome::Committed));
 }
-
-#[test]
-fn verdict_of_a_checker_enters_only_a_history_that_has_begun() {
-    let harness = harness();
-    let contract = [("CHECKBACK_CHECKER_GROUP", GROUP), ("CHECKBACK_TX_ID", "1"), ("CHECKBACK_DATABASE", "2")];
-    for (id, result, expected) in [("a", CheckSendResult::Delivered, 0), ("b", CheckSendResult::NoProducer, 1)] {
-        let half = harness.half_with(id, &contract);
-        assert_eq!(harness.tick().len(), 1);
-        harness.coordinator.check_results([(half.half, result, None)]);
-        harness.end(half, id, Verdict::Commit).unwrap();
-        let history = history_lines(&harness, half.half);
-        assert_eq!(history.iter().filter(|line| line.ends_with("sent verdict commit")).count(), expected, "{id}");
-    }
-}

@@ -10,7 +10,7 @@ use std::time::Duration;
 use mq_client::{TraceRecord, Verdict};
 use mq_protocol::ids::UnixMillis;
 
-use super::facts::{DelayedMessageFacts, MessageFacts, MessageKeyFacts, SendCause};
+use super::facts::{DelayedMessageFacts, MessageKeyFacts, SendCause};
 use super::{Explanation, MissingStep, PendingStep, Remedy, Stage, StepSource, TimelineStep};
 
 /// How many topics are named if nothing was found.
@@ -26,10 +26,7 @@ pub(super) fn analyze(facts: &MessageKeyFacts) -> Explanation {
         let identity = (&transaction.id, &transaction.topic, transaction.fingerprint);
         let visible = facts.messages.iter().find(|one| (&one.id, &one.topic, one.fingerprint) == identity);
         let delayed = facts.delayed.iter().find(|one| (&one.id, &one.topic, one.fingerprint) == identity);
-        let relayed =
-            |message: &&MessageFacts| message.outbox_of.is_some() && message.outbox_of == transaction.sdk_transaction;
-        let relayed = facts.messages.iter().find(relayed).map(|message| message.id.as_str());
-        builder.transaction(transaction, visible, delayed, relayed);
+        builder.transaction(transaction, visible, delayed);
     }
     for delayed in &facts.delayed {
         let identity = (&delayed.id, &delayed.topic, delayed.fingerprint);
@@ -193,13 +190,16 @@ impl ExplanationBuilder<'_> {
              user lacks the permission Get",
             if topics.is_empty() { "any topic" } else { topics.as_str() }
         );
-        self.add_missing(
-            "",
-            Stage::Half,
-            why,
-            "use the whole key, or look into the producer's own log and database (with an outbox: table checkback_outbox)",
+        let fix = format!(
+            "use the whole key, or read the producer's own log. A message of an outbox may still wait in the database: {}",
+            outbox_hint(&facts.key)
         );
+        self.add_missing("", Stage::Half, why, fix);
     }
+}
+
+fn outbox_hint(key: &str) -> String {
+    format!("`txn-relay list --key {key} --database URL` shows it")
 }
 
 /// Returns the stage that a message reaches by being sent.

@@ -338,6 +338,7 @@ impl<'a> FactCollector<'a> {
                 shown,
                 archived,
                 sdk_transaction: last.property(name::SDK_TRANSACTION).map(str::to_owned),
+                is_from_outbox: last.property(name::SDK_OUTBOX_TRANSACTION).is_some(),
                 order_key: last.property(name::ORDER_KEY).map(str::to_owned),
                 predecessor: last.property(name::ORDER_AFTER).map(str::to_owned),
                 id,
@@ -452,7 +453,6 @@ impl<'a> FactCollector<'a> {
             queue: message.queue.queue_id,
             offset: message.queue_offset.0,
             stored_at: message.store_timestamp,
-            outbox_of: message.property(name::SDK_OUTBOX_TRANSACTION).map(str::to_owned),
             cause: cause_of(message),
             groups: Vec::new(),
         };

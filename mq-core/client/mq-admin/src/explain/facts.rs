@@ -67,6 +67,8 @@ pub(super) struct TransactionFacts {
     pub(super) archived: Option<ArchivedOutcome>,
     /// The transaction's id in its SDK.
     pub(super) sdk_transaction: Option<String>,
+    /// A relay sent it for a row of an outbox. Each attempt for that row has the same id and fingerprint.
+    pub(super) is_from_outbox: bool,
     pub(super) order_key: Option<String>,
     /// The SDK's id of the transaction that has the previous message of the order key.
     pub(super) predecessor: Option<String>,
@@ -114,8 +116,6 @@ pub(super) struct MessageFacts {
     pub(super) queue: u32,
     pub(super) offset: u64,
     pub(super) stored_at: UnixMillis,
-    /// The transaction that wrote the message to an SDK's outbox, if it comes from one.
-    pub(super) outbox_of: Option<String>,
     pub(super) cause: Option<SendCause>,
     pub(super) groups: Vec<GroupFacts>,
 }

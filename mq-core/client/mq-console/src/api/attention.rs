@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use mq_admin::RuntimeStats;
 use mq_protocol::body::{GroupSummary, HalfMessageRow};
 use mq_protocol::cluster::{BrokerRecord, BrokerState, ClusterView};
 use schemars::JsonSchema;
@@ -47,7 +46,7 @@ pub(crate) struct AttentionItem {
     kind: AttentionKind,
     severity: Severity,
     broker: Option<String>,
-    /// A consumer group, or for `pendingLong` and `noChecker` a producer group.
+    /// A consumer group, or for `pendingLong` a producer group.
     group: Option<String>,
     /// Messages, percent of the disk, bytes that a replica or the archive lacks, failed reads, or seconds that timers are late.
     count: Option<u64>,
@@ -70,7 +69,6 @@ enum AttentionKind {
     Expiring,
     DeadLettersExpiring,
     Parked,
-    NoChecker,
     Stuck,
     DeadLetters,
     NoConsumer,
@@ -94,8 +92,8 @@ enum Severity {
 impl AttentionItem {
     fn new(kind: AttentionKind, command: String) -> Self {
         use AttentionKind::{
-            ArchiveConflict, ArchiveDamaged, BrokerDown, DeadLettersExpiring, DiskFull, Expiring, NoChecker, NoMaster,
-            Parked, Stuck,
+            ArchiveConflict, ArchiveDamaged, BrokerDown, DeadLettersExpiring, DiskFull, Expiring, NoMaster, Parked,
+            Stuck,
         };
         let severity = if matches!(
             kind,
@@ -107,7 +105,6 @@ impl AttentionItem {
                 | Expiring
                 | DeadLettersExpiring
                 | Parked
-                | NoChecker
                 | Stuck
         ) {
             Severity::Critical
@@ -256,9 +253,6 @@ fn master_items(master: &NodeStatus, facts: &AttentionInputs, lines: &CommandLin
     if parked > Some(0) {
         items.push(item(AttentionKind::Parked, "txn list --parked --waiting", parked));
     }
-    for (group, count) in RuntimeStats(&master.stats).groups_without_checker() {
-        items.push(AttentionItem { group: Some(group), ..item(AttentionKind::NoChecker, "txn list", Some(count)) });
-    }
     if facts.without_retention.contains(name) {
         items.push(item(AttentionKind::NoRetention, "broker config", None));
     }
@@ -398,10 +392,6 @@ mod tests {
             (vec![master(), node(false, |node| node.row.in_sync = Some(false))], vec![ReplicaBehind]),
             (vec![master(), node(false, |node| node.row.in_sync = Some(true))], vec![]),
             (vec![stat(true, "parkedHalfMessages", 2), stat(false, "parkedHalfMessages", 2)], vec![Parked]),
-            (
-                vec![node(true, |node| node.stats = [("groupsWithoutChecker".into(), "a=1,b=7".into())].into())],
-                vec![NoChecker, NoChecker],
-            ),
             (vec![stat(true, "timerReadBehind", 9)], vec![]),
             (vec![stat(true, "timerReadBehind", 10)], vec![TimersLate]),
         ] {

@@ -44,30 +44,9 @@ pub struct ProducerData {
     /// Our own field, which Apache ignores: the topics for which this client can respond to checks of half messages.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub checkback_topics: Vec<String>,
-    /// Our own field, which Apache ignores: whether this client can decide half messages by their markers.
-    #[serde(skip_serializing_if = "CheckerRole::is_none")]
-    pub checkback_checker_role: CheckerRole,
-}
-
-/// What a producer does for half messages that name its group in `CHECKBACK_CHECKER_GROUP`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum CheckerRole {
-    /// It knows nothing of markers, and never gets their checks.
-    #[default]
-    None,
-    /// It reads the group's markers. It gets the checks of its topics if the group has no dedicated checker.
-    ReadsMarkers,
-    /// It exists to respond to the group's checks, and knows nothing but markers.
-    Dedicated,
-}
-
-impl CheckerRole {
-    /// Returns true for [`CheckerRole::None`].
-    #[must_use]
-    pub fn is_none(&self) -> bool {
-        *self == Self::None
-    }
+    /// Our own field: the values of `CHECKBACK_DATABASE` for whose half messages this client can respond, in any topic.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub checkback_databases: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

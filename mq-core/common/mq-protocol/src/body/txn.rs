@@ -88,9 +88,6 @@ pub struct HalfMessageRow {
     pub client: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub born_host: Option<String>,
-    /// The sender gives no verdict: a checker of the group does.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub for_checker: bool,
     pub born_at: i64,
     /// Store time of the half message, or of the copy if it is parked.
     pub stored_at: i64,
@@ -99,8 +96,7 @@ pub struct HalfMessageRow {
     pub checks: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_checks: Option<u32>,
-    /// Attempts in a row that did not count as a check when they were made: they found no producer with a known checker,
-    /// or the half message is for a checker. Only for open messages.
+    /// Attempts in a row that found no producer with a known checker. Only for open messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undelivered: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]

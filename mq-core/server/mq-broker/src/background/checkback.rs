@@ -3,19 +3,15 @@
 //! The coordinator decides when to ask. This module chooses the client, and reports whether a live connection accepted
 //! the check.
 
-use std::cell::Cell;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mq_auth::Action;
-use mq_net::LogThrottle;
-use mq_protocol::body::CheckerRole;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use txn_coordinator::{CheckSendResult, ClientId, DueCheck};
 
 use crate::broker::{Broker, Requirement, Target};
-use crate::limits::{MAX_OUTSTANDING_CHECKS, MAX_OUTSTANDING_CHECKS_OF_CHECKER};
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::clients::{CheckCandidate, CheckbackSenderPriority};
 use crate::peers::connection::Connection;
@@ -25,7 +21,7 @@ const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a round that could do none of the due checks, for example because the disk cannot be read.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause between two rounds if more checks are due than fit into one. A million half messages are checked within half a
-/// minute, and producers' sends are handled in between. A check that is due at once ends any pause.
+/// minute, and producers' sends are handled in between. A producer that becomes reachable ends any pause.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// The longer pause while clients have too many outstanding checks, because the waiting half messages are read again
 /// each time.
@@ -36,18 +32,17 @@ const BUSY_CLIENTS_PAUSE: Duration = Duration::from_millis(30);
 const SENDER_ONLY_CHECKS: u32 = 3;
 
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
-    let checker_changed = broker.peers.clients.checker_change_notifier();
+    let producer_reachable = broker.peers.clients.reachable_notifier();
     while !stop.is_cancelled() {
         // The clock is read first, so that a client which has joined before a check was due does not get it twice.
         let is_due = time_until_due(&broker) == Some(Duration::ZERO);
-        for group in broker.peers.clients.take_checker_changes() {
-            broker.transactions.checkers_changed(group);
+        for group in broker.peers.clients.take_reachable_groups() {
+            broker.transactions.producer_reachable(group);
         }
         let pause = if is_due { round(&broker).await } else { Duration::ZERO };
         let wait = time_until_due(&broker).map(|wait| if wait.is_zero() { pause } else { wait });
         tokio::select! {
-            () = broker.leader_state.check_due.notified() => {}
-            () = checker_changed.notified() => {}
+            () = producer_reachable.notified() => {}
             () = broker.leader_state.half_message_added.notified(), if wait.is_none() => {}
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             () = stop.cancelled() => {}
@@ -89,61 +84,30 @@ async fn round(broker: &Arc<Broker>) -> Duration {
 }
 
 /// Sends a check to the half message's sender, or else to a client of its group, preferably one that declared the
-/// topic. Returns the asked client. If the sender did not know several times, others are asked too: it may have lost
-/// its database. A half message that names its checker group goes to checkers only.
+/// topic or the database. Returns the asked client. If the sender did not know several times, others are asked too: it
+/// may have lost its database.
 fn send_check(broker: &Broker, check: &DueCheck) -> (CheckSendResult, Option<ClientId>) {
     let sender = check.prefer_client.as_deref();
     let others_first = check.attempt > SENDER_ONLY_CHECKS && !check.attempt.is_multiple_of(2);
     let priority = if others_first { CheckbackSenderPriority::Last } else { CheckbackSenderPriority::First };
-    let is_withheld = Cell::new(false);
-    // A checker's permission may have been withdrawn since its heartbeat.
-    let is_permitted = |client: &Connection, role: CheckerRole| {
-        let is_allowed = broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic))
-            && (role != CheckerRole::Dedicated
-                || broker.allows(client, Requirement::DEDICATED_CHECKER, Target::Group(&check.producer_group)));
-        if !is_allowed {
-            is_withheld.set(true);
-        }
-        is_allowed
-    };
-    let clients = &broker.peers.clients;
-    let candidates = if check.is_for_checker {
-        clients.checkers(&check.producer_group, &check.topic, check.half, check.earlier_attempts, is_permitted)
-    } else {
-        clients.check_candidates(
-            &check.producer_group,
-            &check.topic,
-            sender,
-            priority,
-            check.names_database,
-            is_permitted,
-        )
-    };
+    let is_permitted =
+        |client: &Connection| broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic));
+    let DueCheck { producer_group, topic, database, .. } = check;
+    let candidates =
+        broker.peers.clients.check_candidates(producer_group, topic, database, sender, priority, is_permitted);
     let mut throttled = false;
-    for CheckCandidate { client_id, connection, has_checker, is_dedicated_checker } in candidates {
-        let limit = if is_dedicated_checker { MAX_OUTSTANDING_CHECKS_OF_CHECKER } else { MAX_OUTSTANDING_CHECKS };
-        match connection.check(BrokerToClientRequest::CheckTransaction(check.request.clone()), limit) {
+    for CheckCandidate { client_id, connection, has_checker } in candidates {
+        match connection.check(BrokerToClientRequest::CheckTransaction(check.request.clone())) {
             Ok(true) => {
                 let result = if has_checker { CheckSendResult::Delivered } else { CheckSendResult::Unconfirmed };
                 return (result, Some(format!("{client_id} ({})", connection.peer()).into()));
             }
             Ok(false) => throttled = true,
-            // A checker that has not read its earlier checks yet is asked again soon.
-            Err(_) => throttled |= check.is_for_checker && !connection.is_closed(),
+            Err(_) => {}
         }
     }
     if throttled {
         return (CheckSendResult::Throttled, None);
-    }
-    static THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
-    if check.is_for_checker
-        && is_withheld.get()
-        && let Some(suppressed) = THROTTLE.count()
-    {
-        warn!(
-            group = %check.producer_group, topic = %check.topic, suppressed,
-            "a half message waits, because the user of its checker lacks Pub on the topic or the group: use `mq acl allow`"
-        );
     }
     debug!(group = %check.producer_group, half = %check.half, "no connected client of the producer group may publish to the topic");
     (CheckSendResult::NoProducer, None)

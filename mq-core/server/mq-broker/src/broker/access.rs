@@ -100,9 +100,6 @@ enum Denial<'a> {
 }
 
 impl Requirement {
-    /// What a dedicated checker needs on its producer group, because it takes the group's checks from all other clients.
-    pub(crate) const DEDICATED_CHECKER: Self = Self::Group(&[Action::Pub]);
-
     /// Returns true if the principal meets this requirement whatever the users are.
     pub(crate) fn is_open_to(self, mode: AuthenticationMode, principal: &Principal) -> bool {
         match (mode, principal) {

@@ -21,9 +21,6 @@ use crate::tables::locks::QueueLocks;
 pub(crate) struct LeaderState {
     /// Notified when the coordinator gets a half message, because the next check may now be earlier.
     pub(crate) half_message_added: Notify,
-    /// Notified when a check is due at once. It also ends the pauses between rounds of checks, which ordinary half
-    /// messages must not do, because they rarely need a check.
-    pub(crate) check_due: Notify,
     /// Locked by the thread that delivers delayed messages, for as long as it runs. A slave passes its master's
     /// progress to it instead.
     pub(crate) schedule: Mutex<DelayScheduler>,
@@ -38,7 +35,6 @@ impl LeaderState {
     pub(super) fn new(schedule: DelayScheduler, timers: Option<timers::TimerDriver>, revive_topic: ByteString) -> Self {
         Self {
             half_message_added: Notify::new(),
-            check_due: Notify::new(),
             schedule: Mutex::new(schedule),
             timers: timers.map(Mutex::new),
             queue_locks: QueueLocks::default(),
@@ -55,10 +51,8 @@ impl LeaderState {
     /// Passes half messages to the coordinator once they are below the high watermark.
     pub(crate) fn track_half_messages(&self, coordinator: &Coordinator, half_messages: Vec<StoredHalf>) {
         if !half_messages.is_empty() {
-            let is_due = half_messages.iter().any(StoredHalf::is_for_checker);
             coordinator.stored(half_messages);
-            let notify = if is_due { &self.check_due } else { &self.half_message_added };
-            notify.notify_one();
+            self.half_message_added.notify_one();
         }
     }
 }

@@ -22,8 +22,6 @@ pub(crate) struct ParsedSendProperties<'t> {
     pub(crate) delay_level: u32,
     /// True for a half message, which is invisible until its transaction commits.
     pub(crate) transactional: bool,
-    /// True if it names the group whose checkers decide its transaction.
-    pub(crate) has_checker_group: bool,
     pub(crate) time: Option<DeliveryTime<'t>>,
     /// True if it recalls a waiting message (`TIMER_DEL_UNIQKEY`).
     pub(crate) is_recall: bool,
@@ -68,7 +66,6 @@ impl<'t> ParsedSendProperties<'t> {
                 name::TIMER_OUT_MS => options.came_from_timer = true,
                 name::TIMER_DELETE_KEY => options.is_recall = true,
                 name::TRANSACTION_PREPARED => options.transactional = value.eq_ignore_ascii_case("true"),
-                name::CHECKER_GROUP => options.has_checker_group = true,
                 name::ORDER_KEY => options.has_order_key = true,
                 name::ORDER_HOME => options.order_home = Some(value),
                 name::DELAY_FROM_COMMIT_MS => options.delay_from_commit = Some(value),

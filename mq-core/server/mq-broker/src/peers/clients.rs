@@ -15,12 +15,11 @@ use std::time::Duration;
 
 use mq_auth::Principal;
 use mq_protocol::ByteString;
-use mq_protocol::body::{CheckerRole, ConsumeType, HeartbeatData, Subscription};
+use mq_protocol::body::{ConsumeType, HeartbeatData, Subscription};
 use mq_protocol::command::Language;
 use mq_protocol::topic::{self, TopicOrGroupNameError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use txn_coordinator::HalfOffset;
 
 use crate::peers::client_request::BrokerToClientRequest;
 use crate::peers::connection::{Connection, ConnectionId};
@@ -273,50 +272,35 @@ impl Clients {
     }
 
     /// Returns the clients that may be asked about a transaction of this group, best first: the client that sent the
-    /// half message, then dedicated checkers, then those that declared the topic, then the others in turn. The sender
-    /// may also come last. Dedicated checkers are returned only if the half message `names_database`.
-    /// Clients that may have no checker are returned only if there are no others. A check carries the message, so
-    /// a client gets it only if it `is_permitted` in its role.
+    /// half message, then those that declared its topic or its database, then the others in turn. The sender may also come
+    /// last. Clients that may have no checker are returned only if there are no others. A check carries the message,
+    /// so a client gets it only if it `is_permitted`.
     pub(crate) fn check_candidates(
         &self,
         group: &str,
         topic: &str,
+        database: &str,
         sender: Option<&str>,
         priority: CheckbackSenderPriority,
-        names_database: bool,
-        is_permitted: impl Fn(&Connection, CheckerRole) -> bool,
+        is_permitted: impl Fn(&Connection) -> bool,
     ) -> Vec<CheckCandidate> {
-        self.0.lock().producers.candidates(group, topic, sender, priority, names_database, is_permitted)
+        self.0.lock().producers.candidates(group, topic, database, sender, priority, is_permitted)
     }
 
-    /// Returns the clients that may be asked about a half message that names this checker group: the dedicated
-    /// checkers, or else the producers that read markers and declared the topic. Each half message has its own random
-    /// order, and each attempt begins with the next client in it.
-    pub(crate) fn checkers(
-        &self,
-        group: &str,
-        topic: &str,
-        half: HalfOffset,
-        earlier_attempts: u32,
-        is_permitted: impl Fn(&Connection, CheckerRole) -> bool,
-    ) -> Vec<CheckCandidate> {
-        self.0.lock().producers.checkers(group, topic, half, earlier_attempts, is_permitted)
+    /// Returns what is notified when [`Clients::take_reachable_groups`] has a group.
+    pub(crate) fn reachable_notifier(&self) -> Arc<Notify> {
+        self.0.lock().producers.reachable.added.clone()
     }
 
-    /// Returns what is notified when [`Clients::take_checker_changes`] has a group.
-    pub(crate) fn checker_change_notifier(&self) -> Arc<Notify> {
-        self.0.lock().producers.checker_changes.added.clone()
-    }
-
-    /// Returns the groups in which the clients that answer checks have changed since the last call.
-    pub(crate) fn take_checker_changes(&self) -> HashSet<String> {
-        std::mem::take(&mut self.0.lock().producers.checker_changes.groups)
+    /// Returns the groups in which a producer has become reachable since the last call.
+    pub(crate) fn take_reachable_groups(&self) -> HashSet<String> {
+        std::mem::take(&mut self.0.lock().producers.reachable.groups)
     }
 
     pub(crate) fn producer_reachable(&self, connection: ConnectionId) {
         let mut registry = self.0.lock();
         for group in registry.producers.memberships.groups_of(connection) {
-            registry.producers.checker_changes.add(&group);
+            registry.producers.reachable.add(&group);
         }
     }
 
@@ -358,7 +342,12 @@ pub(crate) fn check(data: &HeartbeatData, bytes: usize) -> Result<(), HeartbeatE
     }
     let topics =
         data.consumer_data_set.iter().map(|consumer| ("topics of a group", consumer.subscription_data_set.len()));
-    let declared = data.producer_data_set.iter().map(|producer| ("checkback topics", producer.checkback_topics.len()));
+    let declared = data.producer_data_set.iter().flat_map(|producer| {
+        [
+            ("checkback topics", producer.checkback_topics.len()),
+            ("checkback databases", producer.checkback_databases.len()),
+        ]
+    });
     let groups = [("groups", data.consumer_data_set.len()), ("groups", data.producer_data_set.len())];
     for (what, count) in topics.chain(declared).chain(groups) {
         if count > MAX_PER_HEARTBEAT {

@@ -15,7 +15,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::limits::{CLIENT_RESPONSE_TIMEOUT, MAX_OPEN_CLIENT_CALLS, MAX_POSTED_EVENTS, MAX_UNSENT_BYTES};
+use crate::limits::{
+    CLIENT_RESPONSE_TIMEOUT, MAX_OPEN_CLIENT_CALLS, MAX_OUTSTANDING_CHECKS, MAX_POSTED_EVENTS, MAX_UNSENT_BYTES,
+};
 use crate::peers::client_request::{BrokerToClientRequest, ClientResponse, QueuedPushRequest};
 use crate::peers::held_pops::PendingPop;
 use crate::peers::pending_pull::PendingPull;
@@ -237,16 +239,16 @@ impl Connection {
         if self.is_closed() { CheckScope::Unreachable } else { *self.0.check_scope.lock() }
     }
 
-    /// Sends a check of a half message. `Ok(false)`: the peer has `limit` outstanding checks. Checks that have timed
+    /// Sends a check of a half message. `Ok(false)`: the peer has too many outstanding checks. Checks that have timed
     /// out do not count.
-    pub(crate) fn check(&self, request: BrokerToClientRequest, limit: usize) -> Result<bool, ConnectionClosed> {
+    pub(crate) fn check(&self, request: BrokerToClientRequest) -> Result<bool, ConnectionClosed> {
         {
             let now = Instant::now();
             let mut checks = self.0.checks.lock();
             if checks.count == 0 || now - checks.since > CLIENT_RESPONSE_TIMEOUT {
                 *checks = OutstandingChecks { count: 0, since: now };
             }
-            if checks.count >= limit {
+            if checks.count >= MAX_OUTSTANDING_CHECKS {
                 return Ok(false);
             }
             checks.count += 1;

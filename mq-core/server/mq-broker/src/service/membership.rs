@@ -3,7 +3,7 @@
 use std::iter::once;
 
 use bytestring::ByteString;
-use mq_protocol::body::{CheckerRole, ConsumerData, HeartbeatData, LockBatchRequestBody, MessageQueue, Subscription};
+use mq_protocol::body::{ConsumerData, HeartbeatData, LockBatchRequestBody, MessageQueue, Subscription};
 use mq_protocol::command::Language;
 use mq_protocol::header::{HeartbeatResponse, UnregisterClient};
 use mq_protocol::topic;
@@ -13,7 +13,7 @@ use super::assignment::mixed_group_warning;
 use super::completion::ready;
 use super::pull_rules::check_filter_enabled;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
-use crate::broker::{MetadataTables, PeerRegistries, Requirement, Target};
+use crate::broker::{MetadataTables, PeerRegistries, Target};
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::peers::clients::{self, ConsumerGroup, Heartbeat};
@@ -41,7 +41,6 @@ impl Service {
     pub fn heartbeat(&self, from: &Connection, request: HeartbeatRequest) -> PendingResult<'_, HeartbeatResponse> {
         self.begin(from, Operation::Heartbeat, request.data.consumer_data_set.iter().flat_map(consumer_targets)).run(
             |broker| {
-                broker.authorize(from, Requirement::DEDICATED_CHECKER, dedicated_checker_targets(&request.data))?;
                 clients::check(&request.data, request.encoded_bytes)?;
                 if request
                     .data
@@ -128,12 +127,6 @@ fn consumer_targets(consumer: &ConsumerData) -> impl Iterator<Item = Target<'_>>
     let subscriptions = consumer.subscription_data_set.iter();
     once(Target::Group(group))
         .chain(subscriptions.map(move |subscribed| Target::GroupAndTopic(group, &subscribed.topic)))
-}
-
-fn dedicated_checker_targets(data: &HeartbeatData) -> impl Iterator<Item = Target<'_>> {
-    let producers = data.producer_data_set.iter();
-    let checkers = producers.filter(|producer| producer.checkback_checker_role == CheckerRole::Dedicated);
-    checkers.map(|checker| Target::Group(&checker.group_name))
 }
 
 fn lock_targets(batch: &LockBatchRequestBody) -> impl Iterator<Item = Target<'_>> {

@@ -78,7 +78,7 @@ operations! {
 
     // Only Pub and Sub create a missing topic.
     QueryRoute:               Metadata[Pub|Sub|Get],     Any,           None,       true,      true;
-    // Any user may join or leave a producer group. Joining as its dedicated checker needs Pub on the group.
+    // Any user may join or leave a producer group.
     Heartbeat:                Group[Sub],                Any,           None,       true,      true;
     Unregister:               Group[Sub],                Any,           None,       false,     true;
     ListMembers:              Group[Sub],                Any,           Leadership, true,      true;

@@ -78,11 +78,6 @@ fn check_message(
     target: &SendTarget,
     options: &ParsedSendProperties<'_>,
 ) -> Result<(), BrokerError> {
-    if options.has_checker_group && !options.transactional && !topic::is_retry(send.topic) {
-        return Err(BrokerError::invalid_message(
-            "a message with CHECKBACK_CHECKER_GROUP needs TRAN_MSG=true, or it would be published before its commit",
-        ));
-    }
     if options.has_order_key && !options.transactional && !topic::is_retry(send.topic) {
         return Err(BrokerError::invalid_message(
             "only a transactional message has a commit order: publish it in a transaction, or remove CHECKBACK_ORDER_KEY",
@@ -346,7 +341,7 @@ fn prepare_batch(
     for item in items {
         let options = ParsedSendProperties::parse(&item.properties);
         let waits = options.transactional || options.delay_level > 0 || options.time.is_some();
-        if outer.transactional || outer.delay_level > 0 || waits || options.has_checker_group {
+        if outer.transactional || outer.delay_level > 0 || waits {
             return Err(BrokerError::invalid_message(
                 "a batch cannot hold transactional or delayed messages; send them one by one",
             ));

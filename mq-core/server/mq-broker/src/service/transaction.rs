@@ -102,7 +102,6 @@ impl Service {
         Ok(Some(Completion::blocking(broker, move |broker| {
             let end = locate(broker, verdict)?;
             let ended = decide(broker, &from, client_id, std::slice::from_ref(&end)).remove(0);
-            // This comes second, because a checker's "unknown" counts as a check.
             if in_outage {
                 with_topic_check(broker, &from, |check| broker.transactions.restart_checks(&end, check));
             }

@@ -8,8 +8,8 @@ use mq_broker::{Verdict, VerdictRequest, edit_user_table};
 use mq_net::AUTHENTICATION_TIMEOUT;
 use mq_protocol::batch::{self, BatchItem};
 use mq_protocol::body::{
-    AuditLine, CheckerRole, ConsumeStats, ConsumerData, HeartbeatData, ProducerData, Quotas, TopicConfigTable,
-    UserChange, from_json, to_json,
+    AuditLine, ConsumeStats, ConsumerData, HeartbeatData, ProducerData, Quotas, TopicConfigTable, UserChange,
+    from_json, to_json,
 };
 use mq_protocol::codes::request;
 use mq_protocol::codes::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED, SUCCESS, SYSTEM_BUSY};
@@ -26,7 +26,6 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use crate::checkers::half_for_checker;
 use crate::harness::{
     BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, START, SendBuilder, TestBroker, commit_offset, end, query_offset,
 };
@@ -229,49 +228,6 @@ async fn check_goes_only_to_a_client_that_may_publish_to_its_topic() {
     alice.call_ok(heartbeat("sender", "alice")).await;
     advance_until("checkback_checks_sent").await;
     alice.client.request(request::CHECK_TRANSACTION_STATE).await;
-}
-
-fn dedicated_checker_heartbeat(group: &str) -> Command {
-    let checker = ProducerData {
-        group_name: group.into(),
-        checkback_checker_role: CheckerRole::Dedicated,
-        ..ProducerData::default()
-    };
-    let data =
-        HeartbeatData { client_id: "checker".into(), producer_data_set: vec![checker], ..HeartbeatData::default() };
-    Command::request(request::HEART_BEAT).with_body(to_json(&data))
-}
-
-#[tokio::test]
-async fn dedicated_checker_needs_pub_on_its_group() {
-    let env = BrokerEnv::new();
-    let (_broker, mut alice, _) = start_enforcing(&env).await;
-    let reason = alice.denied(dedicated_checker_heartbeat("alice")).await;
-    assert_eq!(reason, "user alice may not Pub Group:alice; run `mq acl allow alice Pub Group:alice`");
-}
-
-#[tokio::test]
-async fn dedicated_checker_gets_no_check_after_it_has_lost_pub_on_its_group_or_the_topic() {
-    for resource in ["Group:orders", "Topic:alice-orders"] {
-        let env = BrokerEnv::new();
-        edit_user_table(env.directory.path(), |users| {
-            users.add_user("checker", PASSWORD, UserType::Normal)?;
-            users.allow("checker", "Topic:alice-orders", &[Pub])?;
-            users.allow("checker", "Group:orders", &[Pub])
-        })
-        .unwrap();
-        let (broker, mut alice, _) = start_enforcing(&env).await;
-        let mut checker = UserClient::connect(&broker, "checker").await;
-        checker.call_ok(dedicated_checker_heartbeat("orders")).await;
-        alice.send(half_for_checker("alice-orders", "first")).await;
-        checker.client.request(request::CHECK_TRANSACTION_STATE).await;
-
-        let withdrawal = command(request::AUTH_DELETE_ACL, &[("subject", "User:checker"), ("resource", resource)]);
-        UserClient::connect(&broker, "admin").await.call_ok(withdrawal).await;
-        alice.send(half_for_checker("alice-orders", "second")).await;
-        eventually("nobody is asked", async || metric(&broker, "checkback_nobody_to_ask") > 0).await;
-        assert!(broker.metrics().contains("checkback_halves_without_checker{"), "{resource}");
-    }
 }
 
 #[tokio::test]

@@ -8,7 +8,6 @@ mod access_matrix;
 mod assignment;
 mod bad_input;
 mod busy_peers;
-mod checkers;
 mod clients;
 mod clocks;
 mod cluster;

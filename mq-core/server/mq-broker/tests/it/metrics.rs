@@ -135,7 +135,6 @@ async fn metrics_doc_covers_all_apache_names_and_all_served_metrics() {
     let broker = env.start_with(|config| config.metrics_enabled = true).await;
     let mut client = broker.connect().await;
     traffic(&mut client, &env).await;
-    client.send(crate::checkers::half_for_checker("orders", "waits")).await;
     crate::throttle::change(&mut client, "+consume.rate", "1").await;
     let wanted: BTreeSet<String> =
         page.iter().filter(|(_, (_, served))| *served).map(|(name, (kind, _))| format!("{name} {kind}")).collect();

@@ -14,6 +14,7 @@ use mq_store::backend::{CrashBackend, CrashMode};
 use mq_test_support::eventually;
 
 use crate::harness::{BrokerEnv, Client, ENDLESS_HOLD, PullBuilder, SendBuilder, end, end_at, pulled};
+use crate::retention::metric;
 
 const GROUP: &str = "producers";
 const TIMEOUT: Duration = Duration::from_secs(6);
@@ -177,6 +178,20 @@ async fn check_goes_to_another_or_the_next_producer_when_the_sender_is_gone() {
     assert!(visible(&mut successor).await.is_empty());
 }
 
+/// A relay declares no topics. The clock stands still after the first check, so the second one is not a regular one.
+#[tokio::test]
+async fn check_that_found_no_producer_is_repeated_when_one_registers() {
+    let env = BrokerEnv::new();
+    let broker = env.start().await;
+    let sent = half(&mut broker.connect().await, "orphan").await;
+    env.clock.advance(TIMEOUT);
+    eventually("the check finds nobody", async || metric(&broker, "checkback_nobody_to_ask") > 0).await;
+    let mut successor = broker.connect().await;
+    successor.heartbeat("b@heir", &[GROUP], &[]).await;
+    let (header, _) = decode_check(&successor.request(request::CHECK_TRANSACTION_STATE).await);
+    assert_eq!(header.tran_state_table_offset, sent.queue_offset);
+}
+
 #[tokio::test]
 async fn unknown_verdict_is_rechecked_at_the_interval_until_the_message_is_parked() {
     let env = BrokerEnv::new();
@@ -328,14 +343,8 @@ async fn client_has_at_most_200_outstanding_checks_and_queued_ones_are_not_count
     for _ in 0..200 {
         checks.push(client.request(request::CHECK_TRANSACTION_STATE).await);
     }
-    let metric = |name: &str| {
-        let metrics = broker.metrics();
-        let value =
-            metrics.lines().find_map(|line| line.strip_prefix(name)?.split(' ').next_back()?.parse::<f64>().ok());
-        value.unwrap_or_else(|| panic!("no {name} in {metrics}"))
-    };
-    eventually("checks are held back", async || metric("checkback_held_back_checks") >= 50.0).await;
-    assert!((metric("checkback_checks_sent") - 200.0).abs() < 0.5);
+    eventually("checks are held back", async || metric(&broker, "checkback_held_back_checks") >= 50).await;
+    assert_eq!(metric(&broker, "checkback_checks_sent"), 200);
     for check in &checks {
         assert_eq!(client.call(verdict_for(check, TRANSACTION_ROLLBACK)).await.code, response::SUCCESS);
     }

@@ -36,7 +36,7 @@ pub(crate) async fn send_message(
         now: service.now(),
     };
     let mut messages = destination.convert(request.messages)?;
-    if messages.iter().any(|message| message.message_type == MessageType::Transaction && !message.is_for_checker) {
+    if messages.iter().any(|message| message.message_type == MessageType::Transaction) {
         call.join_as_checker(&topic.topic_name).await?;
     }
     let stored = {

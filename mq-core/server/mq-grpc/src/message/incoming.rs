@@ -1,7 +1,6 @@
 //! Turns the messages of one SendMessage call into the sends that the service layer takes. Pure.
 //!
-//! A gRPC producer has no group. As in Apache's proxy, the topic's name serves as one, unless a half message names
-//! its checker group.
+//! A gRPC producer has no group. As in Apache's proxy, the topic's name serves as one.
 
 use std::time::Duration;
 
@@ -29,8 +28,6 @@ const SYSTEM_PROPERTIES_BYTES: usize = 160;
 pub(crate) struct IncomingMessage {
     pub(crate) id: String,
     pub(crate) message_type: MessageType,
-    /// True for a half message whose sender gives no verdict.
-    pub(crate) is_for_checker: bool,
     queue_id: QueueId,
     born_timestamp: UnixMillis,
     properties: ByteString,
@@ -70,7 +67,6 @@ impl Destination<'_> {
             check_accepted(self.topic, valid.message_type)?;
             converted.push(IncomingMessage {
                 message_type: valid.message_type,
-                is_for_checker: valid.checker_group.is_some(),
                 queue_id: queue_of(valid.system, self.topic, self.placement).unwrap_or(QueueId(self.default_queue)),
                 born_timestamp: valid.system.born_timestamp.map_or(self.now, |born| UnixMillis(to_unix_millis(born))),
                 properties: encode_properties(&self.topic.topic_name, &valid).into(),
@@ -128,7 +124,7 @@ fn encode_properties(topic: &str, message: &ValidMessage<'_>) -> String {
     }
     if is_half {
         push(name::TRANSACTION_PREPARED, "true");
-        push(name::PRODUCER_GROUP, message.checker_group.unwrap_or(topic));
+        push(name::PRODUCER_GROUP, topic);
         if let Some(wait) = system.orphaned_transaction_recovery_duration.and_then(from_proto_duration) {
             push(name::CHECK_IMMUNITY_SECONDS, &whole_seconds(wait).to_string());
         }

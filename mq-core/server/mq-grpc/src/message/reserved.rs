@@ -27,16 +27,3 @@ pub(crate) fn is_reserved(key: &str) -> bool {
     }
     RESERVED_NAMES.contains(&key) || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(*prefix))
 }
-
-/// Returns true for the reserved properties that a half message may have if it names its checker group.
-pub(crate) fn is_contract_property(key: &str) -> bool {
-    matches!(
-        key,
-        name::CHECKER_GROUP
-            | name::SDK_TRANSACTION
-            | name::SDK_DATABASE
-            | name::ORDER_KEY
-            | name::ORDER_AFTER
-            | name::ORDER_HOME
-    )
-}

@@ -8,9 +8,9 @@ use std::time::Duration;
 use mq_grpc_api::time::from_proto_duration;
 use mq_grpc_api::v2::{self, Code, MessageType, SystemProperties};
 use mq_protocol::lite;
-use mq_protocol::properties::name::{CHECKER_GROUP, DELAY_FROM_COMMIT_MS, WAITED_MS};
+use mq_protocol::properties::name::{DELAY_FROM_COMMIT_MS, WAITED_MS};
 
-use super::reserved::{is_contract_property, is_reserved};
+use super::reserved::is_reserved;
 use crate::rejection::Rejection;
 
 /// The coordinator's limit for the id of a half message. Clients' ids have 34 characters.
@@ -30,8 +30,6 @@ pub(super) struct ValidMessage<'m> {
     pub(super) message_type: MessageType,
     pub(super) system: &'m SystemProperties,
     pub(super) user_properties: &'m HashMap<String, String>,
-    /// The group whose checkers decide this half message.
-    pub(super) checker_group: Option<&'m str>,
     /// The length of all texts together.
     pub(super) property_bytes: usize,
 }
@@ -40,10 +38,7 @@ pub(super) fn validate(message: &v2::Message, max_body_bytes: usize) -> Result<V
     let v2::Message { system_properties, user_properties, body, .. } = message;
     let system = system_properties.as_ref().ok_or_else(|| illegal_message_id(""))?;
     check_system_properties(system)?;
-    let checker_group = user_properties.get(CHECKER_GROUP).map(String::as_str);
-    let checker_group =
-        checker_group.filter(|group| !group.is_empty() && system.message_type() == MessageType::Transaction);
-    check_user_properties(user_properties, checker_group.is_some())?;
+    check_user_properties(user_properties)?;
     // A forwarded message has both properties, and asks for no delay.
     let asks_for_delay =
         user_properties.get(DELAY_FROM_COMMIT_MS).is_some_and(|delay| user_properties.get(WAITED_MS) != Some(delay));
@@ -58,7 +53,7 @@ pub(super) fn validate(message: &v2::Message, max_body_bytes: usize) -> Result<V
     if body.len() > max_body_bytes {
         return Err(body_too_large("the body", max_body_bytes));
     }
-    Ok(ValidMessage { message_type: message_type(system)?, system, user_properties, checker_group, property_bytes })
+    Ok(ValidMessage { message_type: message_type(system)?, system, user_properties, property_bytes })
 }
 
 pub(super) fn body_too_large(what: &str, limit: usize) -> Rejection {
@@ -108,16 +103,14 @@ fn check_system_properties(system: &SystemProperties) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn check_user_properties(properties: &HashMap<String, String>, is_for_checker: bool) -> Result<(), Rejection> {
+fn check_user_properties(properties: &HashMap<String, String>) -> Result<(), Rejection> {
     if properties.len() > MAX_USER_PROPERTIES {
         let count = properties.len();
         let message = format!("the message has {count} properties, the limit is {MAX_USER_PROPERTIES}");
         return Err(Rejection::new(Code::MessagePropertiesTooLarge, message));
     }
     for (name, value) in properties {
-        let rule = if is_contract_property(name) && !is_for_checker {
-            "be on a message of the type TRANSACTION that has CHECKBACK_CHECKER_GROUP"
-        } else if is_reserved(name) && !is_contract_property(name) {
+        let rule = if is_reserved(name) {
             "have another name, because the broker uses this one"
         } else if name.is_empty() || has_control(name) || has_control(value) {
             "have a name, and no control character in its name or value"
@@ -245,6 +238,7 @@ pub(super) mod tests {
             (|m| first_check(m, -1), Code::BadRequest),
             (|m| property(m, "TRAN_MSG", "true"), Code::IllegalMessagePropertyKey),
             (|m| property(m, "__SHARDINGKEY", "g"), Code::IllegalMessagePropertyKey),
+            (|m| property(m, "CHECKBACK_TX_ID", "1"), Code::IllegalMessagePropertyKey),
             (|m| property(m, "", "v"), Code::IllegalMessagePropertyKey),
             (|m| property(m, "k", "\u{2}DELAY\u{1}3"), Code::IllegalMessagePropertyKey),
             (|m| (0..128).for_each(|n| property(m, &n.to_string(), "v")), Code::Ok),

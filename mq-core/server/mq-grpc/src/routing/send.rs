@@ -7,7 +7,6 @@ use md5::{Digest as _, Md5};
 use mq_broker::ErrorKind;
 use mq_grpc_api::v2::{self, Code, MessageType};
 use mq_protocol::cluster::{BrokerState, KeyPlacement, MOVING};
-use mq_protocol::properties::name::ORDER_HOME;
 use tokio::time::sleep;
 
 use super::{ClusterCall, RETRY_INTERVAL, RoutingError};
@@ -65,11 +64,8 @@ pub(crate) async fn send_message(
     Ok(v2::SendMessageResponse { status: Some(ok_status()), entries })
 }
 
-/// Returns the broker to which a message's home, message group or lite topic is pinned.
+/// Returns the broker to which a message's group or lite topic is pinned.
 fn pinned_name<'m>(message: &'m v2::Message, placement: Option<&'m KeyPlacement>) -> Option<&'m str> {
-    if let Some(home) = message.user_properties.get(ORDER_HOME) {
-        return Some(home.rsplit_once(':')?.0);
-    }
     Some(placement?.queue_of(placement_key(message.system_properties.as_ref()?)?).0)
 }
 

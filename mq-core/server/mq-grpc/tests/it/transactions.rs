@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_client::{CheckResponse, CheckerRole, Producer, TransactionCheck, Verdict};
+use mq_client::{CheckResponse, Producer, TransactionCheck, Verdict};
 use mq_grpc_api::time::to_unix_millis;
 use mq_grpc_api::v2::TransactionResolution::{Commit, Rollback, Unspecified};
 use mq_grpc_api::v2::telemetry_command::Command;
@@ -221,70 +221,17 @@ async fn checks_of_a_new_producer_count_once_it_has_responded() {
     assert_eq!(details(&cluster, 6).await.half.checks, Some(1));
 }
 
-/// Returns a message with the properties of the SQL contract.
-fn message_for_checker(group: &str, message_type: MessageType) -> v2::Message {
-    let properties = [("CHECKBACK_CHECKER_GROUP", group), ("CHECKBACK_TX_ID", "1"), ("CHECKBACK_DATABASE", "2")];
-    let user_properties = properties.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    v2::Message { user_properties, ..message(TOPIC, "A", |system| system.set_message_type(message_type)) }
-}
-
 #[tokio::test]
-async fn half_message_for_a_checker_is_in_its_group_and_never_checked_at_its_sender() {
-    for group in ["orders", TOPIC] {
-        let (cluster, _) = start(15).await;
-        let mut sender = cluster.client("sender").await;
-        let _stream = sender.start(producer_settings(&[TOPIC])).await;
-        send_one(&mut sender, message_for_checker(group, MessageType::Transaction)).await;
-        let admin = cluster.admin();
-        let master = admin.masters().await.unwrap().remove(0);
-        let first = TxnSelector { half: Some(0), ..TxnSelector::default() };
-        let shown = eventually("the check has found nobody", async || {
-            let shown = admin.transaction(&master, &first).await.unwrap().unwrap();
-            matching(shown, |shown| shown.history.iter().any(|event| event.what == TxnEvent::NO_PRODUCER))
-        })
-        .await;
-        assert_eq!((shown.half.group.as_str(), shown.half.for_checker), (group, true));
-    }
-}
-
-#[tokio::test]
-async fn only_a_half_message_may_name_a_checker_group() {
-    let (cluster, _) = start(15).await;
-    let mut client = cluster.client("p").await;
-    let response = send(&mut client, vec![message_for_checker("orders", MessageType::Normal)]).await;
-    assert_eq!(code(&response.status), Code::IllegalMessagePropertyKey);
-}
-
-#[tokio::test]
-async fn half_message_for_a_checker_may_be_ordered() {
-    let (cluster, _) = start(15).await;
-    let mut client = cluster.client("p").await;
-    let mut half = message_for_checker("orders", MessageType::Transaction);
-    let order = [("CHECKBACK_ORDER_KEY", "k"), ("CHECKBACK_AFTER", "0"), ("CHECKBACK_HOME", "broker-a:0")];
-    half.user_properties.extend(order.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    assert_eq!(code(&send(&mut client, vec![half]).await.status), Code::Ok);
-}
-
-#[tokio::test]
-async fn delay_of_a_half_message_for_a_checker_counts_from_its_commit() {
+async fn delay_of_a_half_message_counts_from_its_commit() {
     let (cluster, clock) = start(15).await;
     cluster.create_group("billing", |_| {}).await;
     let mut consumer = cluster.consumer("c", "billing", TOPIC).await;
-    let mut half = message_for_checker("orders", MessageType::Transaction);
+    let mut half = message(TOPIC, "A", |system| system.set_message_type(MessageType::Transaction));
     half.user_properties.insert("CHECKBACK_DELAY_MS".into(), "20000".into());
-    send_one(&mut cluster.client("p").await, half).await;
+    let mut producer = cluster.client("p").await;
+    let sent = send_one(&mut producer, half).await;
     clock.advance(Duration::from_secs(30));
-    let checker = Producer::builder(&cluster.name_server).group("orders").checker_role(CheckerRole::Dedicated);
-    let checker =
-        checker.topics([TOPIC]).checker(|_: TransactionCheck| async { CheckResponse::Verdict(Verdict::Commit) });
-    let _checker = checker.build().await.unwrap();
-    let admin = cluster.admin();
-    let master = admin.masters().await.unwrap().remove(0);
-    let first = TxnSelector { half: Some(0), ..TxnSelector::default() };
-    eventually("the commit", async || {
-        admin.transaction(&master, &first).await.unwrap().unwrap().half.state == TxnState::Committed
-    })
-    .await;
+    assert_eq!(end(&mut producer, &sent.transaction_id, Commit).await, Code::Ok);
     consumer.assert_nothing_to_receive().await;
     clock.advance(Duration::from_secs(22));
     let received = consumer.receive().await.remove(0);

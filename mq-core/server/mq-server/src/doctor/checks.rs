@@ -38,18 +38,11 @@ pub(super) fn all(facts: &SystemFacts) -> Vec<CheckResult> {
     findings.extend(durability(facts));
     findings.extend(facts.ports.iter().map(port));
     findings.extend([open_files(facts), map_count(facts), overcommit(facts), swappiness(facts), memory(facts)]);
-    if let Some(ClusterHealthFacts {
-        lags,
-        registration_warnings,
-        mixed_group_warnings,
-        groups_without_checker,
-        throttles,
-        differences,
-    }) = &facts.running
+    if let Some(ClusterHealthFacts { lags, registration_warnings, mixed_group_warnings, throttles, differences }) =
+        &facts.running
     {
         findings.extend(registration_warnings.iter().map(|warning| registration(warning)));
         findings.extend(mixed_group_warnings.iter().map(|warning| mixed_group(warning)));
-        findings.extend(groups_without_checker.iter().map(|(group, count)| no_checker(group, *count)));
         findings.extend(throttles.iter().filter_map(|(group, status)| throttle(group, status)));
         findings.extend(differences.iter().map(|found| difference(found)));
         findings.extend(lag(lags, throttles));
@@ -268,12 +261,6 @@ fn difference(found: &str) -> CheckResult {
     CheckResult::warn("brokers", found, fix)
 }
 
-fn no_checker(group: &str, half_messages: u64) -> CheckResult {
-    let found = format!("producer group {group} has {half_messages} half messages and no checker");
-    let fix = format!("start `txn-checker --group {group} --database URL` with Pub on that group's topics");
-    CheckResult::warn("transactions", found, fix)
-}
-
 /// Warns of a pause, and of a rate that differs between brokers.
 fn throttle(group: &str, status: &GroupRateStatus) -> Option<CheckResult> {
     if !status.brokers_without_pause.is_empty() {
@@ -370,7 +357,6 @@ mod tests {
                 lags: vec![ConsumerLag::new("packers", "orders", LAG_WARNING_THRESHOLD)],
                 registration_warnings: Vec::new(),
                 mixed_group_warnings: Vec::new(),
-                groups_without_checker: BTreeMap::new(),
                 throttles: BTreeMap::new(),
                 differences: Vec::new(),
             }),
@@ -394,7 +380,7 @@ mod tests {
     #[test]
     fn each_fault_yields_one_finding_with_its_fix() {
         type InjectFault = fn(&mut SystemFacts);
-        let table: [(InjectFault, CheckStatus, &str, &str); 27] = [
+        let table: [(InjectFault, CheckStatus, &str, &str); 26] = [
             (|facts| facts.flush_disk_type = FlushDiskType::Async, CheckStatus::Warn, "durability", "SYNC_FLUSH"),
             (|facts| facts.clean_forcibly = true, CheckStatus::Warn, "durability", "cleanFileForciblyEnable"),
             (|facts| facts.settings = Err(config_error()), CheckStatus::Fail, "settings", "broker.conf"),
@@ -451,7 +437,6 @@ mod tests {
             (|facts| facts.memory_limit_bytes = Some(MIB), CheckStatus::Warn, "memory", "raise the limit"),
             (|facts| add_lag(facts), CheckStatus::Warn, "consumers", "mq admin group status packers"),
             (|facts| duplicate_broker_name(facts), CheckStatus::Warn, "registration", "another brokerName"),
-            (|facts| stop_checker(facts), CheckStatus::Warn, "transactions", "txn-checker --group orders"),
         ];
         for (inject, verdict, what, fix) in table {
             let mut facts = healthy();
@@ -502,10 +487,6 @@ mod tests {
             ConsumerLag::new("others", "orders", 1),
         ];
         facts.running.as_mut().expect("brokers run").lags = lags;
-    }
-
-    fn stop_checker(facts: &mut SystemFacts) {
-        facts.running.as_mut().expect("brokers run").groups_without_checker.insert("orders".into(), 3);
     }
 
     fn duplicate_broker_name(facts: &mut SystemFacts) {

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use mq_admin::{Admin, GroupRateStatus, RuntimeStats};
+use mq_admin::{Admin, GroupRateStatus};
 use mq_auth::AuthenticationMode;
 use mq_broker::{BrokerConfig, ConfigError, FlushDiskType, Host};
 use mq_client::ClientOptions;
@@ -71,8 +71,6 @@ pub(super) struct ClusterHealthFacts {
     pub(super) registration_warnings: Vec<String>,
     /// Warnings of brokers about groups in which some members pull and others pop.
     pub(super) mixed_group_warnings: Vec<String>,
-    /// The producer groups that have half messages and no checker, with the number of those on all brokers.
-    pub(super) groups_without_checker: BTreeMap<String, u64>,
     /// The consumer groups that have a rate or are paused.
     pub(super) throttles: BTreeMap<String, GroupRateStatus>,
     /// What differs between the brokers.
@@ -244,12 +242,8 @@ fn probe_cluster(store: &Path, name_server: &str) -> Option<ClusterHealthFacts> 
 async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
     let mut registration_warnings = Vec::new();
     let mut mixed_group_warnings = Vec::new();
-    let mut groups_without_checker = BTreeMap::<String, u64>::new();
     for broker in admin.masters().await? {
         let mut runtime = admin.runtime(&broker).await?;
-        for (group, count) in RuntimeStats(&runtime).groups_without_checker() {
-            *groups_without_checker.entry(group).or_default() += count;
-        }
         registration_warnings.extend(runtime.remove("registrationWarning"));
         mixed_group_warnings.extend(runtime.remove("mixedGroupWarning"));
     }
@@ -264,7 +258,6 @@ async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
         lags: lags(admin, false).await?,
         registration_warnings,
         mixed_group_warnings,
-        groups_without_checker,
         throttles,
         differences: admin
             .differences()

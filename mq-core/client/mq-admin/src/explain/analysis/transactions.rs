@@ -5,25 +5,26 @@ use mq_protocol::ids::UnixMillis;
 
 use super::super::facts::{ArchivedOutcome, DelayedMessageFacts, MessageFacts, TransactionFacts};
 use super::super::{PendingStep, Remedy, Stage, StepSource};
-use super::{ExplanationBuilder, MAX_DELIVERY_DELAY, SuggestedFix, clients, format_duration};
+use super::{ExplanationBuilder, MAX_DELIVERY_DELAY, SuggestedFix, clients, format_duration, outbox_hint};
 
 const UNKNOWN: &str = "unknown";
 const ROLLBACK: &str = "rollback";
 const COMMIT: &str = "commit";
+const ROW_IS_PUBLISHED: &str = "another attempt of a relay has published its row of the outbox";
 
 impl ExplanationBuilder<'_> {
-    /// Explains a half message. `relayed` is the copy that its producer sent from its outbox.
+    /// Explains a half message.
     pub(super) fn transaction(
         &mut self,
         half: &TransactionFacts,
         visible: Option<&MessageFacts>,
         delayed: Option<&DelayedMessageFacts>,
-        relayed: Option<&str>,
     ) {
         let id = &half.id;
         let topic = &half.topic;
         let last = self.steps_before_verdict(half);
         let is_published = visible.is_some() || delayed.is_some();
+        let is_row_published = half.is_from_outbox && is_published;
         let source = if half.archived.is_some() { StepSource::Log } else { StepSource::Broker };
         match state_of(half, is_published) {
             Some(TxnState::Committed) => {
@@ -46,11 +47,18 @@ impl ExplanationBuilder<'_> {
             }
             Some(TxnState::RolledBack) => {
                 let event = half.events(|event| has_verdict(event, ROLLBACK)).last();
-                self.step(id, last, Stage::Verdict, source, rolled_back(event, &half.group, relayed));
+                self.step(id, last, Stage::Verdict, source, rolled_back(event, &half.group, is_row_published));
                 self.by_client(event.and_then(client));
+                if half.is_from_outbox && !is_published {
+                    self.unpublished_row(id);
+                }
             }
             Some(TxnState::Parked) => self.parked(half),
-            Some(TxnState::Open | TxnState::Resumed) if is_for_checker(half) => self.waits_for_checker(half),
+            // A relay has crashed, and its half message waits for a check. The next relay has published the row.
+            _ if is_row_published => {
+                let what = format!("half message {} has no known verdict, but {ROW_IS_PUBLISHED}", half.half);
+                self.step(id, last, Stage::Verdict, source, what);
+            }
             Some(TxnState::Open | TxnState::Resumed) => self.open(half),
             None if half.archived.is_some() => {
                 let why = format!(
@@ -74,9 +82,8 @@ impl ExplanationBuilder<'_> {
         let part =
             status.map(|status| format!(", {} of {} under one verdict", status.part, status.parts)).unwrap_or_default();
         let history = half.shown.as_ref().map_or(&[][..], |shown| &shown.history);
-        let decider = if is_for_checker(half) { ", whose checker gives the verdict" } else { "" };
         let what = format!(
-            "half message {} for {topic} stored on {broker} by producer group {group}{part}{decider}{}",
+            "half message {} for {topic} stored on {broker} by producer group {group}{part}{}",
             half.half,
             position_in_order(half)
         );
@@ -131,9 +138,6 @@ impl ExplanationBuilder<'_> {
             (format!("producer group {group} {}", event.what), "once that is fixed")
         } else {
             let why = match checks {
-                Some(0) if is_for_checker(half) => {
-                    format!("no checker of producer group {group} gave a verdict within fileReservedTime")
-                }
                 Some(0) if had_uncounted_check(half) => format!(
                     "only clients of producer group {group} that may have no checker were asked; none gave a verdict"
                 ),
@@ -155,39 +159,14 @@ impl ExplanationBuilder<'_> {
         self.add_missing(&half.id, Stage::Verdict, why, fix);
     }
 
-    /// Explains an open half message whose sender gives no verdict.
-    fn waits_for_checker(&mut self, half: &TransactionFacts) {
-        let TransactionFacts { id, group, .. } = half;
-        let age = self.now.since(half.last().0);
-        let so_far = format!("half message stored {} ago, no verdict", format_duration(age));
-        let last = half.events(|event| !is_by_operator(event)).last();
-        let has_failed = half.shown.as_ref().is_some_and(|shown| shown.half.checks > Some(0));
-        let read_log = format!("read the log of the checker of {group}");
-        if half.producers == 0 || last.is_some_and(|event| event.what == TxnEvent::NO_PRODUCER) {
-            let why = format!("{so_far}: producer group {group} has no checker online that may publish to the topic");
-            let fix = format!(
-                "start `txn-checker --group {group} --database URL`; if one runs, its log says why it cannot use its database"
-            );
-            self.add_missing(id, Stage::Verdict, why, fix);
-        } else if has_failed {
-            let why = format!("{so_far}: the checker of {group} responds `unknown`, because it cannot decide");
-            self.add_missing(id, Stage::Verdict, why, read_log);
-        } else if half.events(|event| has_verdict(event, UNKNOWN)).next().is_some() {
-            let why = format!(
-                "{so_far}: the checker of {group} responds without a verdict: the transaction is still open, the \
-                 database or its standby is unavailable, or the checker uses a different database than the service"
-            );
-            self.add_missing(id, Stage::Verdict, why, format!("if the transaction has ended, {read_log}"));
-        } else if age <= MAX_DELIVERY_DELAY {
-            let what = format!("the checker of {group} waits for the end of the transaction");
-            self.waiting.push(PendingStep { stage: Stage::Verdict, message: id.clone(), what, due: None });
-        } else {
-            self.add_missing(
-                id,
-                Stage::Verdict,
-                format!("{so_far}: the checker of {group} has not responded"),
-                read_log,
-            );
+    /// Reports a row of an outbox once, if all attempts to publish it were rolled back.
+    fn unpublished_row(&mut self, id: &str) {
+        let mut attempts = self.facts.transactions.iter().filter(|half| half.id == id);
+        let is_reported = self.missing.iter().any(|step| step.message == id);
+        if !is_reported && attempts.all(|half| state_of(half, false) == Some(TxnState::RolledBack)) {
+            let why = "no relay has published its row of the outbox: it waits, was rejected, or was discarded";
+            let fix = format!("if the row is still in the database, {}", outbox_hint(&self.facts.key));
+            self.add_missing(id, Stage::Visible, why, fix);
         }
     }
 
@@ -260,10 +239,6 @@ fn is_by_successor(event: &TxnEvent) -> bool {
     event.what.starts_with(TxnEvent::BY_SUCCESSOR)
 }
 
-fn is_for_checker(half: &TransactionFacts) -> bool {
-    half.shown.as_ref().is_some_and(|shown| shown.half.for_checker)
-}
-
 fn had_uncounted_check(half: &TransactionFacts) -> bool {
     half.events(|event| event.what == TxnEvent::UNCOUNTED_CHECK).next().is_some()
 }
@@ -297,12 +272,10 @@ fn committed_at(
 }
 
 /// Says who rolled the transaction back, if the broker has stored it, and what that means.
-fn rolled_back(event: Option<&TxnEvent>, group: &str, relayed: Option<&str>) -> String {
+fn rolled_back(event: Option<&TxnEvent>, group: &str, is_row_published: bool) -> String {
     let by = event.and_then(|event| actor(event, group)).map(|by| format!(" by {by}")).unwrap_or_default();
-    match relayed {
-        Some(copy) => format!("rolled back{by}: the transaction went to its producer's outbox, and came as {copy}"),
-        None => format!("rolled back{by}: nothing is published"),
-    }
+    let effect = if is_row_published { ROW_IS_PUBLISHED } else { "nothing is published" };
+    format!("rolled back{by}: {effect}")
 }
 
 /// Names who acted: an operator, or the producer group for any of its clients. `None` for the broker's own actions.

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use mq_protocol::body::{CheckerRole, ProducerData};
+use mq_protocol::body::ProducerData;
 use tokio::sync::Notify;
-use txn_coordinator::HalfOffset;
 
 use super::memberships::GroupsByConnection;
 use super::{MAX_PRODUCER_GROUPS, RegisteredClient};
-use crate::peers::connection::{CheckScope, ClientProtocol, Connection, ConnectionId};
+use crate::peers::connection::{CheckScope, Connection, ConnectionId};
 
 #[derive(Default)]
 pub(super) struct Producers {
@@ -17,17 +16,17 @@ pub(super) struct Producers {
     pub(super) memberships: GroupsByConnection,
     /// Incremented with every check, so that the members of a group take turns.
     turn: usize,
-    pub(super) checker_changes: CheckerChanges,
+    pub(super) reachable: ReachableGroups,
 }
 
-/// The groups in which a checker has connected or disconnected, or a gRPC producer has become reachable.
+/// The groups in which a producer has become reachable.
 #[derive(Default)]
-pub(super) struct CheckerChanges {
+pub(super) struct ReachableGroups {
     pub(super) groups: HashSet<String>,
     pub(super) added: Arc<Notify>,
 }
 
-impl CheckerChanges {
+impl ReachableGroups {
     pub(super) fn add(&mut self, group: &str) {
         // Nobody takes the groups on a slave. A group beyond the limit waits for its next regular check.
         if self.groups.len() < MAX_PRODUCER_GROUPS {
@@ -51,27 +50,21 @@ pub(crate) struct CheckCandidate {
     pub(crate) connection: Connection,
     /// False if the client may drop the check silently.
     pub(crate) has_checker: bool,
-    pub(crate) is_dedicated_checker: bool,
 }
 
 struct Producer {
     client: RegisteredClient,
     checkback_topics: Vec<String>,
-    role: CheckerRole,
+    checkback_databases: Vec<String>,
 }
 
 impl Producer {
-    /// Returns true for a dedicated checker and for a producer of the SDK with a database. Other clients know nothing of markers.
-    fn reads_markers(&self) -> bool {
-        self.client.connection.protocol() == ClientProtocol::Remoting && self.role != CheckerRole::None
-    }
-
-    fn is_dedicated_checker(&self) -> bool {
-        self.role == CheckerRole::Dedicated
-    }
-
     fn has_declared(&self, topic: &str) -> bool {
         self.checkback_topics.iter().any(|declared| declared == topic)
+    }
+
+    fn has_declared_database(&self, database: &str) -> bool {
+        self.checkback_databases.iter().any(|declared| declared == database)
     }
 
     /// Returns `None` if this member of `group` gets no check of a half message for `topic`.
@@ -82,13 +75,7 @@ impl Producer {
             CheckScope::Topics if group == topic => is_sender || self.has_declared(topic),
             CheckScope::Topics | CheckScope::Unreachable => return None,
         };
-        let is_dedicated_checker = self.is_dedicated_checker();
-        Some(CheckCandidate {
-            client_id: id.clone(),
-            connection: connection.clone(),
-            has_checker,
-            is_dedicated_checker,
-        })
+        Some(CheckCandidate { client_id: id.clone(), connection: connection.clone(), has_checker })
     }
 }
 
@@ -101,14 +88,13 @@ impl Producers {
         }
         self.memberships.join(client.connection.id(), group);
         let members = self.groups.entry(group.to_owned()).or_default();
-        let producer =
-            Producer { client, checkback_topics: data.checkback_topics.clone(), role: data.checkback_checker_role };
-        let is_known = members
-            .get(&producer.client.connection.id())
-            .is_some_and(|known| known.role == producer.role && known.checkback_topics == producer.checkback_topics);
-        let has_stream = matches!(producer.client.connection.check_scope(), CheckScope::Topics);
-        if !is_known && (producer.reads_markers() || has_stream) {
-            self.checker_changes.add(group);
+        let ProducerData { checkback_topics, checkback_databases, .. } = data.clone();
+        let producer = Producer { client, checkback_topics, checkback_databases };
+        let connection = &producer.client.connection;
+        let is_known =
+            members.get(&connection.id()).is_some_and(|known| known.checkback_topics == producer.checkback_topics);
+        if !is_known && connection.check_scope() != CheckScope::Unreachable {
+            self.reachable.add(group);
         }
         members.insert(producer.client.connection.id(), producer);
         true
@@ -117,9 +103,7 @@ impl Producers {
     pub(super) fn remove(&mut self, group: &str, connection: ConnectionId) {
         self.memberships.leave(connection, group);
         if let Some(members) = self.groups.get_mut(group) {
-            if members.remove(&connection).is_some_and(|producer| producer.reads_markers()) {
-                self.checker_changes.add(group);
-            }
+            members.remove(&connection);
             if members.is_empty() {
                 self.groups.remove(group);
             }
@@ -131,13 +115,10 @@ impl Producers {
     }
 
     pub(super) fn remove_where(&mut self, gone: impl Fn(&RegisteredClient) -> bool) {
-        let Self { groups, memberships, checker_changes, .. } = self;
+        let Self { groups, memberships, .. } = self;
         groups.retain(|group, members| {
-            for (connection, producer) in members.extract_if(.., |_, producer| gone(&producer.client)) {
+            for (connection, _) in members.extract_if(.., |_, producer| gone(&producer.client)) {
                 memberships.leave(connection, group);
-                if producer.reads_markers() {
-                    checker_changes.add(group);
-                }
             }
             !members.is_empty()
         });
@@ -155,53 +136,27 @@ impl Producers {
         Some(self.groups.get(group)?.get(&connection)?.client.sender_id())
     }
 
-    pub(super) fn checkers(
-        &self,
-        group: &str,
-        topic: &str,
-        half: HalfOffset,
-        earlier_attempts: u32,
-        is_permitted: impl Fn(&Connection, CheckerRole) -> bool,
-    ) -> Vec<CheckCandidate> {
-        let members = self.groups.get(group).into_iter().flat_map(BTreeMap::values);
-        let mut checkers: Vec<_> = members
-            .filter(|member| member.reads_markers() && (member.is_dedicated_checker() || member.has_declared(topic)))
-            .filter(|member| is_permitted(&member.client.connection, member.role))
-            .filter_map(|member| member.as_candidate(group, topic, false))
-            .collect();
-        if checkers.iter().any(|checker| checker.is_dedicated_checker) {
-            checkers.retain(|checker| checker.is_dedicated_checker);
-        }
-        // With turns, two groups whose checks alternate would each use only one of two checkers.
-        fastrand::Rng::with_seed(half.0).shuffle(&mut checkers);
-        let first = earlier_attempts as usize % checkers.len().max(1);
-        checkers.rotate_left(first);
-        checkers
-    }
-
     pub(super) fn candidates(
         &mut self,
         group: &str,
         topic: &str,
+        database: &str,
         sender: Option<&str>,
         priority: CheckbackSenderPriority,
-        names_database: bool,
-        is_permitted: impl Fn(&Connection, CheckerRole) -> bool,
+        is_permitted: impl Fn(&Connection) -> bool,
     ) -> Vec<CheckCandidate> {
         let Some(members) = self.groups.get(group) else { return Vec::new() };
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % members.len();
         let mut in_turn: Vec<_> = members.values().skip(first).chain(members.values().take(first)).collect();
-        in_turn.retain(|member| is_permitted(&member.client.connection, member.role));
-        // Other half messages have no marker. A dedicated checker would respond "unknown" until they are parked.
-        in_turn.retain(|member| names_database || !member.is_dedicated_checker());
+        in_turn.retain(|member| is_permitted(&member.client.connection));
         let is_sender = |member: &Producer| {
             sender.is_some_and(|sender| sender.starts_with(&member.client.id) && sender == member.client.sender_id())
         };
         // The sort must be stable to keep the turns of equal candidates.
         in_turn.sort_by_key(|member| {
             let is_late = is_sender(member) == (priority == CheckbackSenderPriority::Last);
-            (is_late, !member.is_dedicated_checker(), !member.has_declared(topic))
+            (is_late, !member.has_declared(topic) && !member.has_declared_database(database))
         });
         let mut candidates: Vec<_> =
             in_turn.into_iter().filter_map(|member| member.as_candidate(group, topic, is_sender(member))).collect();

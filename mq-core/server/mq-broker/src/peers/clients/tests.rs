@@ -1,7 +1,7 @@
 //! Tests of heartbeats, departures and expiry with connections without sockets.
 
 use mq_auth::Principal;
-use mq_protocol::body::{CheckerRole, ConsumerData, MessageModel, ProducerData, Subscription};
+use mq_protocol::body::{ConsumerData, MessageModel, ProducerData, Subscription};
 
 use super::*;
 use crate::peers::connection::{CheckScope, ConnectionEvent};
@@ -166,7 +166,7 @@ fn check_goes_to_sender_then_topic_declarer_then_round_robin() {
         send_heartbeat(&clients, connection, &producer(client, "p", topics), 0);
     }
     let order_of = |sender: Option<&str>, priority: CheckbackSenderPriority| -> Vec<u64> {
-        let candidates = clients.check_candidates("p", "orders", sender, priority, true, |_, _| true);
+        let candidates = clients.check_candidates("p", "orders", "", sender, priority, |_| true);
         candidates.iter().map(|candidate| candidate.connection.id().0).collect()
     };
     let order = |sender: Option<&str>| order_of(sender, CheckbackSenderPriority::First);
@@ -179,9 +179,7 @@ fn check_goes_to_sender_then_topic_declarer_then_round_robin() {
     connections[2].close();
     assert_eq!(order(Some("sender"))[0], 1);
     assert!(
-        clients
-            .check_candidates("nobody", "orders", None, CheckbackSenderPriority::First, true, |_, _| true)
-            .is_empty()
+        clients.check_candidates("nobody", "orders", "", None, CheckbackSenderPriority::First, |_| true).is_empty()
     );
 }
 
@@ -204,8 +202,7 @@ fn client_that_may_have_no_checker_is_asked_only_if_nobody_else_is_reachable() {
     ] {
         connections.iter().zip(scopes).for_each(|(connection, scope)| connection.set_check_scope(scope));
         let candidates =
-            clients
-                .check_candidates("orders", topic, Some("sender"), CheckbackSenderPriority::First, true, |_, _| true);
+            clients.check_candidates("orders", topic, "", Some("sender"), CheckbackSenderPriority::First, |_| true);
         let asked: Vec<_> = candidates.iter().map(|asked| (asked.client_id.as_str(), asked.has_checker)).collect();
         assert_eq!(asked, expected, "{scopes:?} {topic}");
     }
@@ -287,45 +284,4 @@ fn reply_never_goes_to_another_user_with_the_same_client_id() {
     assert_eq!(clients.by_id("a"), None, "both users claim the replies");
     clients.connection_closed(mallory.id());
     assert_eq!(clients.by_id("a").as_ref(), Some(&alice));
-}
-
-#[test]
-fn dedicated_checkers_follow_the_sender_and_share_the_checks() {
-    let clients = Clients::default();
-    for (number, client) in [(0, "sender"), (1, "sdk"), (2, "checker-a"), (3, "checker-b")] {
-        let mut data = producer(client, "p", &["orders"]);
-        data.producer_data_set[0].checkback_checker_role =
-            if client.starts_with("checker") { CheckerRole::Dedicated } else { CheckerRole::ReadsMarkers };
-        send_heartbeat(&clients, &connection(number), &data, 0);
-    }
-    let ordinary =
-        clients.check_candidates("p", "orders", Some("sender"), CheckbackSenderPriority::First, true, |_, _| true);
-    assert_eq!((ordinary[0].client_id.as_str(), ordinary[3].client_id.as_str()), ("sender", "sdk"));
-    let first =
-        |half, attempts| clients.checkers("p", "orders", HalfOffset(half), attempts, |_, _| true)[0].connection.id().0;
-    assert!((0..64).all(|half| first(half, 0) != first(half, 1)), "the next attempt goes to the other checker");
-    let firsts: HashSet<_> = (0..64).map(|half| first(half, 0)).collect();
-    assert_eq!(firsts, HashSet::from([2, 3]));
-    assert!(
-        clients.checkers("p", "orders", HalfOffset(0), 0, |_, _| false).is_empty(),
-        "a check needs the permission to publish"
-    );
-}
-
-#[test]
-fn dedicated_checker_gets_no_half_message_without_a_database() {
-    let clients = Clients::default();
-    let mut checker = producer("checker", "p", &["orders"]);
-    checker.producer_data_set[0].checkback_checker_role = CheckerRole::Dedicated;
-    send_heartbeat(&clients, &connection(0), &checker, 0);
-    send_heartbeat(&clients, &connection(1), &producer("java", "p", &[]), 0);
-    let candidates = clients.check_candidates("p", "orders", None, CheckbackSenderPriority::First, false, |_, _| true);
-    assert_eq!(candidates.iter().map(|candidate| candidate.client_id.as_str()).collect::<Vec<_>>(), ["java"]);
-}
-
-#[test]
-fn declaring_a_topic_makes_no_producer_a_checker() {
-    let clients = Clients::default();
-    send_heartbeat(&clients, &connection(0), &producer("custom", "p", &["orders"]), 0);
-    assert!(clients.checkers("p", "orders", HalfOffset(0), 0, |_, _| true).is_empty());
 }

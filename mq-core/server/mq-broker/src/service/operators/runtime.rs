@@ -208,11 +208,6 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     let transactions = broker.transactions.stats();
     put(table, "pendingHalfMessages", transactions.pending_half_messages);
     put(table, "parkedHalfMessages", transactions.waiting_copies);
-    let groups = broker.transactions.groups_without_checker();
-    if !groups.is_empty() {
-        let listed: Vec<_> = groups.iter().map(|(group, count)| format!("{group}={count}")).collect();
-        put(table, "groupsWithoutChecker", listed.join(","));
-    }
     let in_group = if broker.replication.is_slave() { BrokerRole::Slave } else { BrokerRole::SyncMaster };
     put(
         table,

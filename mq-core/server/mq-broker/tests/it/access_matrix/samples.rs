@@ -52,8 +52,6 @@ const RECEIPT: &str =
 const RECEIPTS: &str = r#"{"acks":[{"c":"packers","t":"orders","r":"0","pt":1,"it":1,"b":"AQ=="}]}"#;
 const CONSUMER: &str = r#"{"clientID":"caller",
     "consumerDataSet":[{"groupName":"packers","subscriptionDataSet":[{"topic":"orders","subString":"*"}]}]}"#;
-const CHECKER: &str =
-    r#"{"clientID":"checker","producerDataSet":[{"groupName":"checked","checkbackCheckerRole":"DEDICATED"}]}"#;
 const LOCK: &str =
     r#"{"clientId":"caller","consumerGroup":"packers","mqSet":[{"topic":"orders","brokerName":"broker-a"}]}"#;
 const TOPICS: &str = r#"{"topicConfigList":[{"topicName":"orders","readQueueNums":8,"writeQueueNums":8,"perm":6}]}"#;
@@ -90,7 +88,6 @@ pub(super) const BROKER: &[Sample] = &[
     (QUERY_ASSIGNMENT, CONSUME, "", r#"{"clientId":"member","consumerGroup":"packers","topic":"orders"}"#),
     (HEART_BEAT, CONSUME, "", CONSUMER),
     (HEART_BEAT, ANY_USER, "", r#"{"clientID":"producer","producerDataSet":[{"groupName":"others"}]}"#),
-    (HEART_BEAT, Rights(&[("Group:checked", &["Pub"])]), "", CHECKER),
     (UNREGISTER_CLIENT, JOIN, "clientID=member&consumerGroup=packers", ""),
     (UNREGISTER_CLIENT, ANY_USER, "clientID=producer&producerGroup=others", ""),
     (GET_CONSUMER_LIST_BY_GROUP, JOIN, "consumerGroup=packers", ""),

@@ -486,23 +486,42 @@ fn a_missing_step_has_a_remedy_unless_a_person_has_to_decide() {
 }
 
 #[test]
-fn half_message_for_a_checker_is_explained_by_what_the_checker_did() {
-    for (checks, event, expected) in [
-        (0, None, "the checker of shop has not responded"),
-        (0, Some(TxnEvent::NO_PRODUCER), "shop has no checker online"),
-        (0, Some("sent verdict unknown"), "the transaction is still open"),
-        (0, Some("sent verdict unknown"), "the checker uses a different database"),
-        (1, Some("sent verdict unknown"), "it cannot decide"),
-    ] {
-        let mut facts = consumed_transaction();
-        let half = open(&mut facts);
-        status(half).for_checker = true;
-        status(half).checks = Some(checks);
-        if let Some(what) = event {
-            add_event(half, NOW - 5_000, what);
-        }
-        let missing = analyze(&facts).missing.remove(0);
-        assert!(missing.why.contains(expected), "{missing:?}");
+fn unknown_key_names_the_command_that_searches_the_outbox() {
+    let missing = analyze(&MessageKeyFacts { key: "order-7".into(), ..MessageKeyFacts::default() }).missing;
+    assert!(missing[0].fix.contains("`txn-relay list --key order-7 "), "{missing:?}");
+}
+
+/// Returns the facts about a row of an outbox, with a half message for each attempt of a relay.
+fn relayed_row(attempts: &[TxnState]) -> MessageKeyFacts {
+    let mut facts = consumed_transaction();
+    let template = TransactionFacts { is_from_outbox: true, ..facts.transactions.remove(0) };
+    for state in attempts {
+        let mut half = template.clone();
+        status(&mut half).state = *state;
+        facts.transactions.push(half);
+    }
+    if !attempts.contains(&TxnState::Committed) {
+        facts.messages.clear();
+    }
+    facts
+}
+
+#[test]
+fn half_message_of_a_crashed_relay_is_no_loss_if_its_row_is_published() {
+    for state in [TxnState::Open, TxnState::RolledBack] {
+        let Explanation { timeline, missing, .. } = analyze(&relayed_row(&[state, TxnState::Committed]));
+        assert!(missing.is_empty(), "{missing:?}");
+        assert!(timeline.iter().any(|step| step.what.contains("has published its row")), "{timeline:?}");
+    }
+}
+
+#[test]
+fn row_of_an_outbox_is_missing_once_all_its_attempts_are_rolled_back() {
+    use TxnState::{Open, RolledBack};
+    for (attempts, expected) in [([RolledBack, RolledBack], 1), ([RolledBack, Open], 0)] {
+        let missing = analyze(&relayed_row(&attempts)).missing;
+        let hints = missing.iter().filter(|step| step.fix.contains("`txn-relay list --key order-7 "));
+        assert_eq!(hints.count(), expected, "{missing:?}");
     }
 }
 

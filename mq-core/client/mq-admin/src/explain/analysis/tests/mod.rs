@@ -8,7 +8,7 @@ use mq_protocol::body::{HalfMessageRow, InboxStatus, TxnDetails, TxnEvent, TxnSt
 
 use super::*;
 use crate::explain::facts::{
-    ArchivedOutcome, DelayedMessageFacts, GroupFacts, RetryFacts, RetryState, TransactionFacts,
+    ArchivedOutcome, DelayedMessageFacts, GroupFacts, MessageFacts, RetryFacts, RetryState, TransactionFacts,
 };
 
 const NOW: i64 = 1_000_000;
@@ -42,6 +42,7 @@ fn consumed_transaction() -> MessageKeyFacts {
         shown: Some(TxnDetails { half: status, members: vec![7], history: vec![check] }),
         archived: None,
         sdk_transaction: Some("T1".into()),
+        is_from_outbox: false,
         order_key: None,
         predecessor: None,
         producers: 1,
@@ -56,7 +57,6 @@ fn consumed_transaction() -> MessageKeyFacts {
         queue: 3,
         offset: 4,
         stored_at: UnixMillis(12_000),
-        outbox_of: None,
         cause: None,
         groups: vec![group],
     };

@@ -3,26 +3,25 @@
 use super::*;
 
 #[test]
-fn rollback_names_its_actor_and_the_outbox_copy() {
+fn rollback_names_its_actor() {
     let event_by = |what: &str, by: &str| TxnEvent { at: 12_000, half: 7, what: what.into(), by: Some(by.into()) };
-    let verdict = |change: fn(&mut MessageKeyFacts), history: &[TxnEvent]| {
+    let verdict = |history: &[TxnEvent]| {
         let mut facts = consumed_transaction();
         facts.messages[0].id = "K2".into();
         status(&mut facts.transactions[0]).state = TxnState::RolledBack;
         facts.transactions[0].shown.as_mut().expect("the broker reports it").history.extend(history.iter().cloned());
-        change(&mut facts);
         let steps = analyze(&facts).timeline;
         steps.into_iter().find(|step| step.stage == Stage::Verdict).expect("a verdict").what
     };
     let alice = event_by("sent verdict rollback", "operator alice (127.0.0.1:5)");
-    assert_eq!(verdict(|_| {}, &[]), "rolled back: nothing is published");
-    assert_eq!(verdict(|_| {}, &[alice]), "rolled back by operator alice (127.0.0.1:5): nothing is published");
+    assert_eq!(verdict(&[]), "rolled back: nothing is published");
+    assert_eq!(verdict(&[alice]), "rolled back by operator alice (127.0.0.1:5): nothing is published");
     assert_eq!(
-        verdict(
-            |facts| facts.messages[0].outbox_of = Some("T1".into()),
-            &[event_by("sent verdict rollback", "shop-1"), event_by("sent verdict commit, rejected: no", "shop-2")]
-        ),
-        "rolled back by shop: the transaction went to its producer's outbox, and came as K2"
+        verdict(&[
+            event_by("sent verdict rollback", "shop-1"),
+            event_by("sent verdict commit, rejected: no", "shop-2")
+        ]),
+        "rolled back by shop: nothing is published"
     );
 }
 

@@ -113,14 +113,6 @@ function describe(item: Attention, now: number): AttentionText {
       ],
       toTransactions("parked"),
     ],
-    noChecker: [
-      ["No checker", "没有回查服务"],
-      [
-        `Producer group ${group} has no checker. It has ${some("half message")} on ${broker}. Start txn-checker for this group.`,
-        `生产者组 ${group} 没有回查服务，${broker} 上有 ${n} 条半消息在等待。请为该组启动 txn-checker。`,
-      ],
-      toTransactions("pending"),
-    ],
     pendingLong: [
       ["No verdict", "事务未决"],
       [`A half message of ${group} has had no verdict for ${waited}.`, `${group} 的一条半消息已 ${waited} 没有结果。`],

@@ -6,7 +6,7 @@ use mq_store::Store;
 use tokio_util::task::TaskTracker;
 use txn_coordinator::Coordinator;
 
-use super::{counter, gauge, gauge_family, label};
+use super::{counter, gauge};
 use crate::background::disk_space::DiskSpace;
 use crate::background::metrics::{MetricFamily, MetricKind};
 use crate::broker::AccessControl;
@@ -17,13 +17,7 @@ use crate::stats::BrokerMetricInstruments;
 pub(super) fn transactions(coordinator: &Coordinator) -> Vec<MetricFamily> {
     let stats = coordinator.stats();
     let counts = stats.counters;
-    let mut without_checker =
-        gauge_family("checkback_halves_without_checker", "Half messages that name a checker group without a checker");
-    for (group, count) in coordinator.groups_without_checker() {
-        without_checker.push(vec![label("producer_group", group)], count);
-    }
     vec![
-        without_checker,
         gauge(
             "checkback_pending_halves",
             "Half messages that wait for their verdict",

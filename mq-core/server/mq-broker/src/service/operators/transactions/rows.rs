@@ -27,7 +27,6 @@ fn summary_row(store_host: SocketAddr, summary: HalfSummary) -> HalfMessageRow {
         keys: summary.keys,
         client: summary.client,
         born_host: Some(summary.born_host),
-        for_checker: summary.is_for_checker,
         born_at: summary.born_at.0,
         stored_at: summary.stored_at.0,
         offset_id: Some(offset_id(store_host, summary.log_offset)),
