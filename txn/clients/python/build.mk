@@ -39,9 +39,9 @@ test-library-python: $(python_output)/venv/installed dist-library-python
 	$(python_protoc) --descriptor_set_out=$(python_output)/fresh.binpb
 	@cmp $(python_output)/fresh.binpb $(python_descriptors) || { echo 'run: make generate-python'; exit 1; }
 	$(python_output)/lint/bin/ruff format --no-cache --check --config $(python_library)/pyproject.toml \
-		$(python_library) $(python_driver)
+		$(python_library) $(python_driver) $(clients)/bench-python
 	$(python_output)/lint/bin/ruff check --no-cache $(python_library)
-	$(python_output)/lint/bin/ruff check --no-cache --isolated --select B,F $(python_driver)
+	$(python_output)/lint/bin/ruff check --no-cache --isolated --select B,F $(python_driver) $(clients)/bench-python
 	$(python_output)/lint/bin/mypy --config-file $(python_library)/pyproject.toml --cache-dir $(python_output)/mypy \
 		--python-executable $(python_output)/venv/bin/python $(python_library)/src $(python_library)/example
 	@# The tests import the wheel, so that they notice a file that it lacks.

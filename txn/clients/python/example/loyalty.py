@@ -30,15 +30,14 @@ def main() -> None:
     parser.add_argument("--database", required=True, help="postgres://user@host/db or mysql://user@host/db")
     parser.add_argument("--broker", default="127.0.0.1:8081")
     parser.add_argument("--nameserver", help="unused: a gRPC client needs only --broker")
-    parser.add_argument("--group", default="loyalty", help="the checker's --group")
+    parser.add_argument("--group", default="loyalty", help="the relay's --group")
     parser.add_argument("--consumer-group", default="loyalty")
     arguments = parser.parse_args()
 
     url = make_url(arguments.database)
     engine = create_engine(url.set(drivername=DRIVERS.get(url.drivername, url.drivername)), pool_pre_ping=True)
     Base.metadata.create_all(engine)
-    broker = Broker(arguments.broker)
-    publisher = Publisher(arguments.group, broker)
+    publisher = Publisher(arguments.group)
 
     def add_points(session: Session, message: Message) -> None:
         if message.tag != "PAID":
@@ -52,7 +51,7 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stop.set())
     inbox = Inbox(sessionmaker(engine).begin, arguments.consumer_group)
-    with publisher, Consumer(inbox, {"ORDER_EVENTS": add_points}, broker=broker):
+    with Consumer(inbox, {"ORDER_EVENTS": add_points}, broker=Broker(arguments.broker)):
         print("ready", flush=True)
         stop.wait()
 

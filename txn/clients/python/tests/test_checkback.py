@@ -1,26 +1,25 @@
-"""Tests that need no server. The checker's crash table tests the package with PostgreSQL, MySQL and a broker."""
+"""Tests that need no server. The relay's tests run the package with PostgreSQL, MySQL and a broker."""
 
 import asyncio
 import socket
-import sqlite3
 import ssl
 import subprocess
 import sys
 import tempfile
 import unittest
 import uuid
-from contextlib import suppress
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 
-import django.conf
-import django.db
-from django.db.transaction import atomic
-from sqlalchemy import create_engine, text
-from sqlalchemy.exc import OperationalError, PendingRollbackError
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from opentelemetry import context, propagate
+from sqlalchemy import create_engine, event, inspect
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.ext.horizontal_shard import ShardedSession
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
+import checkback.alembic
 from checkback import (
     AsyncPublisher,
     Broker,
@@ -33,130 +32,144 @@ from checkback import (
     SetupError,
 )
 from checkback._inbox import inbox_row
-from checkback._message import new_message
-from checkback._publisher import new_transaction_id
 from checkback._sql import migration
+from checkback.testing import OutboxMessage, published
 
-INSERT = text("INSERT INTO orders VALUES (1)")
+TRACE_PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 
 class PublishTest(unittest.TestCase):
-    """SQLite is not supported, so every publish here fails inside a real transaction."""
+    """Publishes with SQLAlchemy on SQLite."""
 
     def setUp(self):
+        self.engine = self.create_database()
+
+    def create_database(self):
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
-        self.engine = create_engine(f"sqlite:///{directory.name}/orders.db")
-        self.addCleanup(self.engine.dispose)
-        with self.engine.begin() as connection:
-            connection.execute(text("CREATE TABLE orders (id INTEGER)"))
-        self.publisher = Publisher("orders", Broker("127.0.0.1:1"))
-        self.addCleanup(self.publisher.close)
+        engine = create_engine(f"sqlite:///{directory.name}/orders.db")
+        self.addCleanup(engine.dispose)
+        with engine.begin() as connection, Operations.context(MigrationContext.configure(connection)):
+            checkback.alembic.upgrade(1)
+        return engine
 
-    def publish(self, connection, **options):
-        self.publisher.publish(connection, "ORDER_PAID", "{}", **options)
+    def publish(self, connection, body="{}", topic="ORDER_PAID", **options):
+        Publisher().publish(connection, topic, body, **options)
 
-    def count_orders(self):
+    def committed_bodies(self, engine=None):
+        with (engine or self.engine).connect() as connection:
+            return [message.body for message in published(connection)]
+
+    def round_trip(self, *arguments, **options):
         with self.engine.connect() as connection:
-            return connection.scalar(text("SELECT count(*) FROM orders"))
+            self.publish(connection, *arguments, **options)
+            (message,) = published(connection)
+        return message
 
-    def test_nothing_commits_when_the_failed_publish_was_the_first_statement(self):
-        for owner in (Session(self.engine), self.engine.connect()):
+    def test_message_exists_only_after_a_commit(self):
+        for owner in (Session(self.engine), scoped_session(sessionmaker(self.engine)), self.engine.connect()):
+            self.publish(owner, "undone")
+            owner.rollback()
+            self.publish(owner, "kept")
+            owner.commit()
+            self.publish(owner, "closed")
+            owner.close()
+        self.assertEqual(self.committed_bodies(), [b"kept"] * 3)
+
+    def test_rollback_to_a_savepoint_undoes_a_publish(self):
+        # This is SQLAlchemy's recipe for savepoints on SQLite.
+        engine = create_engine(self.engine.url, connect_args={"isolation_level": None})
+        self.addCleanup(engine.dispose)
+        event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+        for owner in (Session(engine), engine.connect()):
             with owner:
-                self.assertRaises(SetupError, self.publish, owner)
-                self.assertRaises(PendingRollbackError, owner.execute, INSERT)
+                self.publish(owner, "kept")
+                savepoint = owner.begin_nested()
+                self.publish(owner, "undone")
+                savepoint.rollback()
+                owner.commit()
+        self.assertEqual(self.committed_bodies(), [b"kept"] * 2)
 
-    def test_nothing_commits_after_a_publish_in_autocommit_mode(self):
+    def test_row_has_the_options(self):
+        plain = vars(OutboxMessage("default", "ORDER_PAID", b"{}", None, (), {}, timedelta(), None))
+        for options in [
+            {},
+            {"tag": "PAID", "keys": ("a", "é"), "properties": {"region": 'e"u'}},
+            {"delay": timedelta(minutes=30)},
+            {"order_key": "account 7"},
+        ]:
+            self.assertEqual(vars(self.round_trip(**options)), plain | options)
+
+    def test_delay_is_rounded_up(self):
+        self.assertEqual(self.round_trip(delay=timedelta(microseconds=1)).delay, timedelta(milliseconds=1))
+
+    def test_message_carries_the_current_trace(self):
+        self.addCleanup(context.detach, context.attach(propagate.extract({"traceparent": TRACE_PARENT})))
+        self.assertEqual(self.round_trip().properties, {"traceparent": TRACE_PARENT})
+
+    def test_body_is_encoded_by_its_type(self):
+        for body, encoded in [
+            (b"\xff", b"\xff"),
+            ("é", b"\xc3\xa9"),
+            ({"a": 1}, b'{"a":1}'),
+            ([], b"[]"),
+            ([Decimal("19.90")], b'["19.90"]'),
+            ([uuid.UUID(int=7)], b'["00000000-0000-0000-0000-000000000007"]'),
+            ([date(2026, 1, 2)], b'["2026-01-02"]'),
+            ([datetime(2026, 1, 2, 3, tzinfo=timezone.utc)], b'["2026-01-02T03:00:00+00:00"]'),
+        ]:
+            self.assertEqual(self.round_trip(body).body, encoded)
+
+    def test_invalid_message_is_rejected(self):
+        for arguments, error, cause in [
+            ({"topic": "no topic"}, IntegrityError, "topic_is_valid"),
+            ({"body": ""}, IntegrityError, "body_has_1_byte"),
+            ({"delay": timedelta(seconds=1), "order_key": "a"}, IntegrityError, "delay_excludes_order_key"),
+            ({"order_key": "é" * 65}, IntegrityError, "128_bytes"),
+            ({"body": 7}, TypeError, "got int"),
+            ({"body": [{7}]}, TypeError, "type set"),
+            ({"body": [float("nan")]}, ValueError, "JSON"),
+            ({"tag": "a|b"}, ValueError, "must not contain"),
+            ({"keys": "order 7"}, ValueError, "must not contain a space"),
+            ({"keys": 7}, ValueError, "non-blank str"),
+            ({"properties": {"CHECKBACK_TX_ID": "7"}}, ValueError, "reserved"),
+            ({"properties": {"note": "two\nlines"}}, ValueError, "control"),
+            ({"delay": 30}, ValueError, "timedelta"),
+            ({"delay": timedelta(microseconds=-1)}, ValueError, "negative"),
+            ({"order_key": 7}, ValueError, "order_key must be"),
+        ]:
+            with self.subTest(arguments):
+                self.assertRaisesRegex(error, cause, self.round_trip, **arguments)
+
+    def test_autocommit_mode_is_rejected(self):
         engine = self.engine.execution_options(isolation_level="AUTOCOMMIT")
         for owner in (Session(engine), engine.connect()):
             with owner:
-                owner.begin()
                 self.assertRaisesRegex(NoTransactionError, "autocommit", self.publish, owner)
-                self.assertRaises(PendingRollbackError, owner.execute, INSERT)
+        self.assertEqual(self.committed_bodies(), [])
 
-    def test_nothing_commits_when_django_has_an_unsupported_driver(self):
-        django.conf.settings.configure(
-            DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": self.engine.url.database}}
-        )
-        django.setup()
-        with self.assertRaises(django.db.Error), atomic():
-            django.db.connection.cursor().execute(INSERT.text)
-            self.assertRaisesRegex(SetupError, "psycopg 3", self.publish, django.db.connection)
-        self.assertEqual(self.count_orders(), 0)
-
-    def test_nothing_commits_after_a_caught_failure(self):
-        for owner in (Session(self.engine), self.engine.connect()):
-            with owner:
-                owner.execute(INSERT)
-                self.assertRaises(SetupError, self.publish, owner)
-                self.assertRaises(PendingRollbackError, owner.execute, INSERT)
-                self.assertRaises((CheckbackError, PendingRollbackError), owner.commit)
-        self.assertEqual(self.count_orders(), 0)
-
-    def test_savepoint_does_not_contain_a_failure(self):
-        with self.assertRaises(CheckbackError), Session(self.engine) as session, session.begin():
-            session.execute(INSERT)
-            with suppress(SetupError), session.begin_nested():
-                self.publish(session)
-        self.assertEqual(self.count_orders(), 0)
-
-    def test_session_cannot_commit_when_publish_got_no_connection(self):
-        with Session(create_engine("sqlite:////no/such/directory/orders.db")) as session:
-            session.begin()
-            self.assertRaises(OperationalError, self.publish, session)
-            self.assertRaises(CheckbackError, session.commit)
-
-    def test_session_works_again_after_a_rollback(self):
-        with Session(self.engine) as session:
-            session.begin()
-            self.assertRaises(SetupError, self.publish, session)
-            session.rollback()
-            session.execute(INSERT)
-            session.commit()
-        self.assertEqual(self.count_orders(), 1)
-
-    def test_only_the_next_transaction_commits_after_the_wrong_publisher(self):
-        for owner in (Session(self.engine), self.engine.connect()):
-            with owner:
-                owner.execute(INSERT)
-                with self.assertRaisesRegex(TypeError, "use Publisher"):
-                    asyncio.run(AsyncPublisher("orders").publish(owner, "ORDER_PAID", "{}"))
-                self.assertRaises(CheckbackError, owner.commit)
-                owner.rollback()
-                owner.execute(INSERT)
-                owner.commit()
-        self.assertEqual(self.count_orders(), 2)
-
-    def test_connection_of_another_driver_cannot_commit(self):
-        for argument in (lambda connection: connection, sqlite3.Connection.cursor):
-            connection = sqlite3.connect(self.engine.url.database)
-            connection.execute(INSERT.text)
-            self.assertRaises(TypeError, self.publish, argument(connection))
-            self.assertRaises(sqlite3.ProgrammingError, connection.commit)
-
-    def test_misspelled_option_prevents_the_commit(self):
-        with Session(self.engine) as session:
-            self.assertRaises(CheckbackError, self.publish, session, key="order-7")
-            self.assertRaises(CheckbackError, session.commit)
-
-    def test_unknown_connection_type_is_rejected(self):
+    def test_wrong_kind_of_connection_is_rejected(self):
         self.assertRaisesRegex(TypeError, "got Engine", self.publish, self.engine)
+        with Session(self.engine) as session, self.assertRaisesRegex(TypeError, "use Publisher"):
+            asyncio.run(AsyncPublisher().publish(session, "ORDER_PAID", "{}"))
 
+    def test_session_without_a_default_database_needs_a_connection(self):
+        shards = {"even": self.engine, "odd": self.create_database()}
+        sharded = ShardedSession(lambda *_, **__: "even", lambda *_, **__: shards, lambda _: shards, shards=shards)
+        for session, choice in [(sharded, {"shard_id": "odd"}), (Session(), {"bind": shards["odd"]})]:
+            with session, session.begin():
+                self.assertRaisesRegex(SetupError, "bind_arguments", self.publish, session)
+                self.publish(session.connection(bind_arguments=choice))
+        self.assertEqual([self.committed_bodies(engine) for engine in shards.values()], [[], [b"{}"] * 2])
 
-class CancellationTest(unittest.IsolatedAsyncioTestCase):
-    async def test_cancelled_publish_prevents_the_commit(self):
-        with socket.create_server(("127.0.0.1", 0)) as silent:
-            silent.setblocking(False)
-            session = AsyncSession(
-                create_async_engine(f"postgresql+asyncpg://shop@127.0.0.1:{silent.getsockname()[1]}")
-            )
-            publishing = asyncio.create_task(AsyncPublisher("orders").publish(session, "ORDER_PAID", "{}"))
-            accepted, _ = await asyncio.get_running_loop().sock_accept(silent)
-            with accepted, self.assertRaises(asyncio.CancelledError):
-                publishing.cancel()
-                await publishing
-        with self.assertRaisesRegex(CheckbackError, "cannot commit"):
-            await session.commit()
+    def test_autogenerate_ignores_all_tables_of_the_migration(self):
+        tables = inspect(self.engine).get_table_names()
+        self.assertIn("checkback_outbox", tables)
+        self.assertEqual([name for name in tables if checkback.alembic.include_name(name, "table", {})], [])
+
+    def test_inbox_rejects_sqlite(self):
+        with self.assertRaisesRegex(SetupError, "SQLite"):
+            Inbox(self.engine.begin, "points").handle(Message("01AB", "ORDER_PAID", b"{}"), print)
 
 
 class BrokerTest(unittest.TestCase):
@@ -199,31 +212,35 @@ before = state()
 import checkback
 publisher = checkback.Publisher("orders")
 assert state() == before
-assert not {"django", "grpc", "psycopg", "rocketmq", "sqlalchemy"} & set(sys.modules)
+assert not {"django", "google.protobuf", "grpc", "grpclib", "psycopg", "rocketmq", "sqlalchemy"} & set(sys.modules)
 """)
 
-    def test_gevent_is_rejected_at_the_start(self):
+    def test_django_publishes_under_gevent_without_grpc_or_opentelemetry(self):
+        self.run_program("""
+import gevent.monkey, sys
+gevent.monkey.patch_all()
+sys.modules.update(grpclib=None, google=None, opentelemetry=None)
+import checkback.django, checkback.testing, django.conf, django.core.management, django.db.transaction
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+django.conf.settings.configure(INSTALLED_APPS=["checkback.django"], DATABASES={"default": database})
+django.setup()
+django.core.management.call_command("migrate")
+with django.db.transaction.atomic():
+    checkback.django.publish("ORDER_PAID", "{}")
+assert [message.group for message in checkback.testing.published(django.db.connection)] == ["default"]
+""")
+
+    def test_consumer_rejects_gevent(self):
         self.run_program("""
 import gevent.monkey
 gevent.monkey.patch_all()
-import checkback, django.conf, unittest
-django.conf.settings.configure(INSTALLED_APPS=["checkback.django"])
-django.setup()
-django.conf.settings.CHECKBACK = {"GROUP": "orders"}
-for start in (django.apps.apps.get_app_config("checkback").ready, lambda: checkback.Publisher("orders")):
-    unittest.TestCase().assertRaisesRegex(checkback.SetupError, "gevent", start)
+import checkback, unittest
+with unittest.TestCase().assertRaisesRegex(checkback.SetupError, "gevent"):
+    checkback.Consumer(checkback.Inbox(print, "points"), {"ORDER_PAID": print})
 """)
 
     def test_official_client_can_be_imported_too(self):
-        self.run_program("import checkback, rocketmq")
-
-    def test_opentelemetry_is_optional(self):
-        self.run_program("""
-import sys
-sys.modules["opentelemetry"] = None
-from checkback._message import new_message
-new_message("ORDER_PAID", "{}")
-""")
+        self.run_program("import checkback._transport, rocketmq")
 
     def test_forked_child_never_frees_the_transport_of_its_parent(self):
         program = """
@@ -232,7 +249,7 @@ from checkback._transport import Broker, Transport
 class ReportingTransport(Transport):
     def __del__(self, write=os.write):
         write(1, b"freed")
-transport = ReportingTransport(Broker())
+transport = ReportingTransport(Broker(), "points")
 if os.fork():
     os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
 assert not transport.is_running()
@@ -243,48 +260,7 @@ gc.collect()
         self.assertEqual(self.run_program(program), "")
 
 
-class MessageTest(unittest.TestCase):
-    def test_invalid_message_is_rejected(self):
-        for arguments, cause in [
-            ({"topic": "no topic"}, "a topic has"),
-            ({"body": ""}, "empty"),
-            ({"body": 7}, "got int"),
-            ({"body": [float("nan")]}, "JSON"),
-            ({"body": [{7}]}, "type set"),
-            ({"tag": "a|b"}, "must not contain"),
-            ({"keys": "order 7"}, "must not contain a space"),
-            ({"keys": 7}, "non-blank str"),
-            ({"properties": {"CHECKBACK_TX_ID": "7"}}, "reserved"),
-            ({"properties": {"note": "two\nlines"}}, "control"),
-            ({"delay": 30}, "timedelta"),
-            ({"delay": timedelta(microseconds=-1)}, "negative"),
-            ({"delay": timedelta(seconds=1), "order_key": "a"}, "both a delay"),
-            ({"order_key": 7}, "order_key must be"),
-            ({"order_key": ""}, "non-blank"),
-            ({"order_key": "é" * 65}, "128 bytes"),
-        ]:
-            with self.subTest(arguments), self.assertRaisesRegex((TypeError, ValueError), cause):
-                new_message(**{"topic": "ORDER_PAID", "body": "{}", **arguments})
-
-    def test_body_is_encoded_by_its_type(self):
-        for body, encoded in [(b"\xff", b"\xff"), ("é", b"\xc3\xa9"), ({"a": 1}, b'{"a":1}'), ([], b"[]")]:
-            self.assertEqual(new_message("ORDER_PAID", body).body, encoded)
-
-    def test_common_column_types_become_json_strings(self):
-        for value, encoded in [
-            (Decimal("19.90"), b'["19.90"]'),
-            (uuid.UUID(int=7), b'["00000000-0000-0000-0000-000000000007"]'),
-            (date(2026, 1, 2), b'["2026-01-02"]'),
-            (datetime(2026, 1, 2, 3, tzinfo=timezone.utc), b'["2026-01-02T03:00:00+00:00"]'),
-        ]:
-            self.assertEqual(new_message("ORDER_PAID", [value]).body, encoded)
-
-
 class FormatTest(unittest.TestCase):
-    def test_transaction_id_is_version_7_with_the_given_time(self):
-        made = new_transaction_id(1_700_000_000_000)
-        self.assertEqual((made.version, made.variant, made.int >> 80), (7, uuid.RFC_4122, 1_700_000_000_000))
-
     def test_inbox_row_matches_the_vectors_of_the_contract(self):
         for message_id, key, row_key in [
             ("7F0000012706C6B8AE9305EE62E30001", "", "05ee62e300015bec1bc93775305642"),
@@ -327,8 +303,9 @@ class FormatTest(unittest.TestCase):
             inbox_row("points", Message("0" * 1016, "PAID", b"{}"), None)
 
     def test_package_has_the_migration_of_each_database(self):
-        for dialect in ("postgres", "mysql"):
-            self.assertEqual({statement.split()[0] for statement in migration(dialect, 1)}, {"CREATE", "INSERT"})
+        for dialect in ("postgres", "mysql", "sqlite"):
+            verbs = {statement.split()[0] for statement in migration(dialect, 1)}
+            self.assertEqual(verbs - {"DROP"}, {"CREATE", "INSERT"})
 
     def test_broker_does_not_print_its_secret(self):
         self.assertNotIn("hunter2", repr(Broker("127.0.0.1:8081", "alice", "hunter2")))

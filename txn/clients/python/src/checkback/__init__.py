@@ -2,9 +2,9 @@
 
 from ._broker import Broker
 from ._consumer import AsyncConsumer, Consumer
-from ._errors import CheckbackError, DatabaseUnavailableError, NoTransactionError, SendError, SetupError, TooOldError
+from ._errors import CheckbackError, DatabaseUnavailableError, NoTransactionError, SetupError, TooOldError
 from ._inbox import AsyncInbox, Inbox
-from ._message import Message, OutgoingMessage
+from ._message import Message
 from ._publisher import AsyncPublisher, Publisher
 
 __all__ = [
@@ -18,9 +18,7 @@ __all__ = [
     "Inbox",
     "Message",
     "NoTransactionError",
-    "OutgoingMessage",
     "Publisher",
-    "SendError",
     "SetupError",
     "TooOldError",
 ]

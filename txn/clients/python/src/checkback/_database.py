@@ -16,7 +16,7 @@ from typing import Any
 
 from . import _sql
 from ._connection import current_transaction, transaction_block
-from ._errors import CheckbackError, DatabaseUnavailableError
+from ._errors import CheckbackError, DatabaseUnavailableError, SetupError
 from ._watchdog import Watch, current_watch
 
 _LABEL_PREFIX = f"checkback.{secrets.token_hex(8)}."
@@ -79,6 +79,8 @@ class Database:
                 watch.attach(await sql.driver_connection())
                 await self._enter(stack, transaction_block(connection))
                 current = OpenTransaction(connection, sql, await sql.join(), watch)
+                if current.dialect == "sqlite":
+                    raise SetupError("the inbox does not support SQLite: use PostgreSQL, MySQL or MariaDB")
                 try:
                     if for_handler:
                         await self._prepare(current)

@@ -1,15 +1,5 @@
 """The errors of this package. Errors of the database driver pass through unchanged, or are the cause."""
 
-import logging
-from collections import deque
-
-# A few messages are enough to find the code that lost them.
-_MAX_LOGGED_MESSAGES = 10
-
-UNFINISHED_PUBLISH = (
-    "this transaction cannot commit, because a publish in it has failed, was cancelled or lacks `await`: roll it back"
-)
-
 
 class CheckbackError(Exception):
     """The base class of this package's errors."""
@@ -24,33 +14,12 @@ class DatabaseUnavailableError(CheckbackError):
 
 
 class NoTransactionError(CheckbackError):
-    """The connection is in autocommit mode, outside a transaction. Nothing was written or sent."""
+    """The connection is in autocommit mode, outside a transaction. Nothing was written."""
 
 
 class SetupError(CheckbackError):
-    """The database lacks the checker's tables or the group, or is not durable, supported or unambiguous."""
-
-
-class SendError(CheckbackError):
-    """The half message is invalid, or the broker did not confirm it."""
+    """The database lacks Checkback's tables, or is not supported, or the call does not say which database it means."""
 
 
 class TooOldError(CheckbackError):
     """The message's inbox row may have been deleted, so its handler has not run."""
-
-
-class UncommittedMessages(deque[str]):
-    """The names of an open transaction's messages. A commit or an explicit rollback must clear them."""
-
-    def __init__(self) -> None:
-        super().__init__(maxlen=_MAX_LOGGED_MESSAGES)
-
-    def log(self) -> None:
-        while self:
-            logging.getLogger("checkback").error(
-                "%s is not published, because its transaction was closed without a commit or a rollback: "
-                "call `publish` before `commit()`, and `rollback()` after an error",
-                self.popleft(),
-            )
-
-    __del__ = log

@@ -13,7 +13,7 @@ from inspect import isawaitable
 from typing import Any, Generic, TypeVar, get_args
 
 from . import _sql, _trace
-from ._connection import track_writes
+from ._connection import install_inbox_listeners
 from ._coroutines import run_sync
 from ._database import Database, OpenTransaction
 from ._errors import CheckbackError, DatabaseUnavailableError, TooOldError
@@ -52,7 +52,7 @@ class BaseInbox(Generic[BlockT]):
             raise ValueError(f"isolation must be one of {get_args(_sql.Isolation)}, got {isolation!r}")
         if timeout_s is not None and timeout_s <= 0:
             raise ValueError("timeout_s must be positive")
-        track_writes()
+        install_inbox_listeners()
         self.group = group
         self._key = key
         self._shard = shard
@@ -133,7 +133,7 @@ class Inbox(BaseInbox[AbstractContextManager[ConnectionT]]):
 
     `begin` returns a context manager that yields a connection and commits at its end: `engine.begin`,
     `sessionmaker(engine).begin`, or `pool.connection` of psycopg_pool. `key` returns a business key; only the first
-    message with that key, topic and tag is handled, until the checker deletes its row after seven days. By default
+    message with that key, topic and tag is handled, until the relay deletes its row after seven days. By default
     the key is the message's id and checksum.
 
     With shards, `begin` maps names to such functions, and `shard` returns a name. It must depend only on the message.

@@ -3,14 +3,18 @@
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from functools import lru_cache
 from importlib.resources import files
 from typing import Any, Literal, Protocol
 
 from ._errors import SetupError
 
-Dialect = Literal["postgres", "mysql"]
+Dialect = Literal["postgres", "mysql", "sqlite"]
 Isolation = Literal["read committed", "repeatable read", "serializable"]
 Parameters = Mapping[str, bytes | str | int | None]
+
+# The keys are the names of SQLAlchemy's dialects and of Django's vendors.
+DIALECTS: Mapping[str, Dialect] = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
 
 
 class Transaction(Protocol):
@@ -24,34 +28,19 @@ class Transaction(Protocol):
     async def write(self, statement: str, parameters: Parameters) -> bool:
         """Returns whether the statement inserted or updated one row."""
 
+    async def select_all(self, statement: str, parameters: Parameters) -> Sequence[Sequence[Any]]: ...
+
     async def select(self, statement: str, parameters: Parameters) -> Sequence[Any] | None:
         """Returns the first row."""
-
-    def prevent_commit(self) -> None:
-        """Prevents the commit of earlier and later statements. It needs no event loop.
-
-        ROLLBACK is not enough, because the next statement would begin a new transaction that can commit.
-        """
-
-    async def abort(self) -> None:
-        """Prevents the commit, and releases the transaction's locks."""
-        self.prevent_commit()
-
-    async def discard_connections(self) -> None:
-        """Closes the connection, and the idle ones of its pool if the library can do that."""
-        await self.abort()
+        rows = await self.select_all(statement, parameters)
+        return rows[0] if rows else None
 
     async def flush(self) -> None:
         """Sends the updates that an ORM has deferred."""
         return None
 
-    def unfinished_publishes(self) -> set[object]:
-        """Returns the set to which a publish adds this object to prevent the commit. A rollback clears it."""
-        raise AssertionError("only an asynchronous publish can outlive its call")
-
-    def expect_commit(self, message_name: str) -> None:
-        """Logs the message if the library later rolls the transaction back without being asked to."""
-        return None
+    async def discard_connections(self) -> None:
+        """Closes an inbox's connection, and the idle ones of its pool if the library can do that."""
 
     def forbid_commit(self) -> AbstractContextManager[None]:
         """Encloses a handler. The transaction blocks of psycopg and Django reject a commit by themselves."""
@@ -64,39 +53,27 @@ class Transaction(Protocol):
         """Returns whether a statement or the commit waits for its response. Another thread calls this."""
 
 
-MIGRATION_ADVICE = "run Checkback's migration (Django's `migrate`, `checkback.alembic.upgrade` or `txn-checker schema`)"
+MIGRATION_ADVICE = "run Checkback's migration (Django's `migrate`, `checkback.alembic.upgrade` or `txn-relay schema`)"
 
 # Without the comment, Pgpool-II may send a query to a standby that lags.
 _SELECT = "/*NO LOAD BALANCE*/ SELECT"
 
-SELECT_DATABASE_ID = f"{_SELECT} id FROM checkback_database"
-SELECT_REGISTRATION = f"{_SELECT} d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = :group"
+_OUTBOX_COLUMNS = "producer_group, topic, body, tag, message_keys, properties, delay_ms, order_key"
+_OUTBOX_VALUES = ":group, :topic, :body, :tag, :keys, :properties, :delay_ms, :order_key"
+INSERT_OUTBOX = f"INSERT INTO checkback_outbox ({_OUTBOX_COLUMNS}) VALUES ({_OUTBOX_VALUES})"
+SELECT_OUTBOX = f"SELECT {_OUTBOX_COLUMNS} FROM checkback_outbox ORDER BY seq"
+
+# MariaDB would reject a statement on a row that has changed since the transaction's snapshot. MySQL skips the comment.
+LOCK_MYSQL_ORDER_KEY = """/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */
+    INSERT INTO checkback_outbox_key (producer_group, topic, order_key) VALUES (:group, :topic, :order_key)
+    ON DUPLICATE KEY UPDATE version = version + 1"""
+INSERT_MYSQL_ORDERED_OUTBOX = f"""INSERT INTO checkback_outbox ({_OUTBOX_COLUMNS}, key_version)
+    VALUES ({_OUTBOX_VALUES},
+    (SELECT version FROM checkback_outbox_key k LEFT JOIN checkback_direct_topic d USING (producer_group, topic)
+    WHERE k.producer_group = :group AND k.topic = :topic AND k.order_key = :order_key AND d.topic IS NULL))"""
 
 _DURABLE = """current_setting('fsync') = 'on' AND set_config('synchronous_commit',
     CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) <> 'off'"""
-
-_MARKER = "checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys)"
-_MARKER_ROW = "SELECT :id, :group, :topic, 1, 0, :created_ms, :keys FROM checkback_database WHERE id = :database"
-INSERT_MARKER: Mapping[Dialect, str] = {
-    "postgres": f"INSERT INTO {_MARKER} {_MARKER_ROW} AND {_DURABLE}",
-    "mysql": f"INSERT INTO {_MARKER} {_MARKER_ROW}",
-}
-INSERT_RECORDED_MARKER = f"INSERT INTO {_MARKER} VALUES (:id, :group, :topic, 1, 0, :created_ms, :keys)"
-SELECT_MARKER = f"{_SELECT} 1 FROM checkback_marker WHERE tx_id = :id AND state = 1"
-
-_INSERT_ORDER = """INSERT INTO checkback_order (producer_group, topic, order_key, updated_hour)
-    VALUES (:group, :topic, :key, :hour)"""
-_ORDER_KEY = "producer_group = :group AND topic = :topic AND order_key = :key"
-# MariaDB would reject a statement on a row that has changed since the transaction's snapshot. MySQL skips the comment.
-_LATEST = "/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */"
-INSERT_MYSQL_ORDER = f"{_LATEST} {_INSERT_ORDER} ON DUPLICATE KEY UPDATE home = home"
-LOCK_ORDER: Mapping[Dialect, str] = {
-    "postgres": f"""{_INSERT_ORDER} ON CONFLICT (producer_group, topic, order_key)
-        DO UPDATE SET home = checkback_order.home RETURNING last_tx_id, home""",
-    "mysql": f"{_LATEST} SELECT last_tx_id, home FROM checkback_order WHERE {_ORDER_KEY} FOR UPDATE",
-}
-_UPDATE_ORDER = f"UPDATE checkback_order SET last_tx_id = :id, home = :home, updated_hour = :hour WHERE {_ORDER_KEY}"
-UPDATE_ORDER: Mapping[Dialect, str] = {"postgres": _UPDATE_ORDER, "mysql": f"{_LATEST} {_UPDATE_ORDER}"}
 
 _INBOX = "checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)"
 _INBOX_VALUES = ":subscription_id, :created_ms, :born_ms, :row_key"
@@ -137,7 +114,6 @@ SELECT_MYSQL_SESSION = "SELECT IS_USED_LOCK(:label)"
 MISSING_TABLE = ("42P01", 1146)
 CONFLICT = ("40001", "40P01", 1213, 1020)
 READ_ONLY = ("25006", 1290, 1792, 1836)
-MYSQL_DEADLOCK = (1213,)
 # MySQL 9 cannot read `information_schema.processlist` while a session writes a binary parameter.
 MYSQL_UNREADABLE_SESSIONS = (3854,)
 # A chain of causes can be a cycle.
@@ -177,12 +153,9 @@ def is_connection_limit(error: Exception) -> bool:
 
 
 def dialect_of(name: str) -> Dialect:
-    """Translates the name of a SQLAlchemy dialect."""
-    if name == "postgresql":
-        return "postgres"
-    if name in ("mysql", "mariadb"):
-        return "mysql"
-    raise SetupError(f"the database {name} is not supported: use PostgreSQL, MySQL or MariaDB")
+    if name not in DIALECTS:
+        raise SetupError(f"the database {name} is not supported: use PostgreSQL, MySQL, MariaDB or SQLite")
+    return DIALECTS[name]
 
 
 def migration(dialect: Dialect, version: int) -> list[str]:
@@ -191,9 +164,10 @@ def migration(dialect: Dialect, version: int) -> list[str]:
     if not file.is_file():
         raise SetupError(f"this release of checkback has no migration {version}: check the number, or upgrade")
     script = "\n".join(line for line in file.read_text("utf-8").splitlines() if not line.lstrip().startswith("--"))
-    # A procedure has a semicolon within a line.
+    # The semicolons inside a function or a trigger never end a line.
     return [statement.strip() for statement in re.split(r"(?m);$", script) if statement.strip()]
 
 
+@lru_cache
 def to_pyformat(statement: str) -> str:
     return re.sub(r":(\w+)", r"%(\1)s", statement)

@@ -1,160 +1,101 @@
-"""Follows SQLAlchemy's transactions through its events, and rejects the commits and writes that lose messages.
+"""Follows an inbox's transactions through SQLAlchemy's events. A service that only publishes never imports this.
 
-A session commits its connections one after the other. So a marker or an inbox row must be on the only one that writes.
+A session commits its connections one after the other. So an inbox row must be on the only one that writes.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
-from sqlalchemy import Connection, Engine, event, update
-from sqlalchemy.exc import UnboundExecutionError
-from sqlalchemy.orm import Session, SessionTransaction, object_mapper
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.orm import Session, SessionTransaction
 
-from ._errors import UNFINISHED_PUBLISH, CheckbackError, SetupError, UncommittedMessages
+from ._errors import CheckbackError, SetupError
 from ._sql import is_read
+from ._watchdog import current_watch
 
-_TWO_DATABASES = (
-    "a transaction that publishes or handles a message can write to only one database: "
-    "use a session for each database, and add your rows before you publish"
-)
+_HANDLER_COMMITS = "a handler must not commit, because the inbox commits after it: use `flush()`"
 
-
-class Guard:
-    """The state of a session's or connection's current transaction. It must not keep that owner alive."""
-
-    def __init__(self, owner: Connection | Session) -> None:
-        self.unfinished_publishes: set[object] = set()
-        self.uncommitted_messages = UncommittedMessages()
-        self.is_in_handler = False
-        self.writer: Connection | None = None
-        if isinstance(owner, Session):
-            event.listen(owner, "before_commit", self._before_session_commit)
-            event.listen(owner, "after_commit", self._after_session_decision)
-            event.listen(owner, "after_rollback", self._after_session_decision)
-            event.listen(owner, "after_transaction_end", self._after_session_transaction)
-        else:
-            event.listen(owner, "commit", self._before_connection_commit)
-            event.listen(owner, "rollback", self._reset)
-            event.listen(owner, "rollback_savepoint", self._fail_unfinished)
-            self._log_at_close(owner)
-
-    def _before_session_commit(self, session: Session) -> None:
-        self._check_commit(is_savepoint=session.in_nested_transaction())
-        # A commit that raises may have succeeded, so its messages must not be logged as lost.
-        self._after_session_decision(session)
-
-    def _after_session_decision(self, session: Session) -> None:
-        if not session.in_nested_transaction():
-            self.uncommitted_messages.clear()
-
-    def _after_session_transaction(self, _: Session, transaction: SessionTransaction) -> None:
-        if transaction.parent is None:
-            self.uncommitted_messages.log()
-            self._reset()
-        elif transaction.nested:
-            self._fail_unfinished()
-
-    def _fail_unfinished(self, *_: object) -> None:
-        # A publish that is still running could write its marker after its savepoint has been rolled back. The extra
-        # entry outlasts that publish, and so blocks the commit.
-        if self.unfinished_publishes:
-            self.unfinished_publishes.add("failed")
-
-    def _before_connection_commit(self, connection: Connection) -> None:
-        try:
-            self._check_commit(is_savepoint=False)
-        except CheckbackError:
-            # SQLAlchemy sends no ROLLBACK after a failed commit, so the next commit would include these statements.
-            connection.invalidate()
-            raise
-        finally:
-            self._reset()
-
-    def _check_commit(self, is_savepoint: bool) -> None:
-        if self.unfinished_publishes:
-            raise CheckbackError(UNFINISHED_PUBLISH)
-        if self.is_in_handler and not is_savepoint:
-            raise CheckbackError("a handler must not commit, because the inbox commits after it: use `flush()`")
-
-    def _log_at_close(self, connection: Any) -> None:
-        # SQLAlchemy fires the same event for `close` and `rollback`. Only `close` discards messages by accident, so
-        # that method is wrapped to log them.
-        def close() -> None:
-            self.uncommitted_messages.log()
-            type(connection).close(connection)
-
-        connection.close = close
-
-    def _reset(self, *_: object) -> None:
-        self.unfinished_publishes.clear()
-        self.uncommitted_messages.clear()
-        self.writer = None
+waiting_connections = WeakSet[Connection]()
+_in_handler = WeakSet[Connection | Session]()
+# An entry lasts until the transaction ends, because the commit flushes the handler's objects.
+_inbox_connections = WeakKeyDictionary[Session, Connection]()
+_sessions_by_other_connection = WeakKeyDictionary[Connection, ref[Session]]()
 
 
-_guards = WeakKeyDictionary[Connection | Session, Guard]()
-# The connections that have only read in their session's transaction. One that began before this import is missing.
-_sessions_by_reader = WeakKeyDictionary[Connection, ref[Session]]()
-
-
-def guard_of(owner: Connection | Session) -> Guard:
-    if owner not in _guards:
-        _guards[owner] = Guard(owner)
-    return _guards[owner]
-
-
-def choose_connection(session: Session) -> Connection:
-    """Returns the connection that the session writes to, or else its default or only one."""
-    bind = guard_of(session).writer or _choose_bind(session)
-    # This call also sends the SAVEPOINT of a nested transaction, which SQLAlchemy defers.
-    return session.connection(bind_arguments={"bind": bind})
-
-
-def _choose_bind(session: Session) -> Connection | Engine:
-    writers = _connections_of_pending_objects(session)
-    transaction = session.get_transaction()
-    connections = {entry[0] for entry in transaction._connections.values()} if transaction else set()
-    writers |= {connection for connection in connections if connection not in _sessions_by_reader}
-    if len(writers) == 1:
-        return writers.pop()
-    if writers and not session.twophase:
-        raise SetupError(_TWO_DATABASES)
+@contextmanager
+def guard_handler(connection: Connection, session: Session | None) -> Iterator[None]:
+    """Rejects a commit in the handler, and its session's writes to another database."""
+    owners: list[Connection | Session] = [connection]
+    if session is not None:
+        owners.append(session)
+        _inbox_connections[session] = connection
+    _in_handler.update(owners)
     try:
-        # Only a ShardedSession has this function, and it has no default.
-        if session.connection_callable is None:
-            return session.get_bind()
-    except UnboundExecutionError:
-        pass
-    if len(connections) == 1:
-        return connections.pop()
-    raise SetupError(
-        "the session has no default database: add your rows first, or call `session.connection(bind_arguments=...)`"
-    )
+        yield
+    finally:
+        _in_handler.difference_update(owners)
 
 
-def _connections_of_pending_objects(session: Session) -> set[Connection]:
-    # A flush would also reveal these connections, but it fails if the caller fills in an object after the publish.
-    pending = [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
-    if session.connection_callable:
-        return {session.connection_callable(object_mapper(instance), instance) for instance in pending}
-    return {
-        session.connection(bind_arguments={"mapper": mapper, "clause": update(mapper)})
-        for mapper in set(map(object_mapper, pending))
-    }
+def watch_pings(dialect: Any) -> None:
+    """With `pool_pre_ping`, a silent connection blocks before the inbox gets it. No event precedes a ping."""
+
+    def ping(connection: Any) -> Any:
+        if (watch := current_watch.get()) and not watch.label:
+            watch.attach(dialect.get_driver_connection(connection))
+        return type(dialect).do_ping(dialect, connection)
+
+    vars(dialect).setdefault("do_ping", ping)
+
+
+@event.listens_for(Session, "before_commit")
+def _check_session_commit(session: Session) -> None:
+    if session in _in_handler and not session.in_nested_transaction():
+        raise CheckbackError(_HANDLER_COMMITS)
+
+
+@event.listens_for(Engine, "commit")
+def _check_connection_commit(connection: Connection) -> None:
+    if connection in _in_handler:
+        # SQLAlchemy sends no ROLLBACK after a failed commit, so the next commit would include these statements.
+        connection.invalidate()
+        raise CheckbackError(_HANDLER_COMMITS)
 
 
 @event.listens_for(Session, "after_begin")
-def _register_reader(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+def _register_other_connection(session: Session, _: SessionTransaction, connection: Connection) -> None:
+    if _inbox_connections.get(session, connection) is not connection:
+        _sessions_by_other_connection[connection] = ref(session)
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _forget_session(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None:
-        _sessions_by_reader[connection] = ref(session)
+        _inbox_connections.pop(session, None)
 
 
 @event.listens_for(Engine, "before_cursor_execute")
-def _check_first_write(connection: Connection, cursor: object, statement: str, *_: object) -> None:
-    reference = _sessions_by_reader.get(connection)
+def _check_write(connection: Connection, cursor: object, statement: str, *_: object) -> None:
+    reference = _sessions_by_other_connection.get(connection)
     session = reference() if reference else None
-    if session is None or is_read(statement):
-        return
-    guard = _guards.get(session)
-    if guard and guard.writer not in (None, connection) and not session.twophase:
-        raise SetupError(_TWO_DATABASES)
-    del _sessions_by_reader[connection]
+    if session is not None and session in _inbox_connections and not session.twophase and not is_read(statement):
+        raise SetupError("a handler's session can write to only one database: use a session for each database")
+
+
+@event.listens_for(Engine, "commit")
+@event.listens_for(Engine, "rollback")
+@event.listens_for(Engine, "before_cursor_execute")
+def _before_statement(connection: Connection, *_: object) -> None:
+    waiting_connections.add(connection)
+
+
+@event.listens_for(Engine, "after_cursor_execute")
+def _after_statement(connection: Connection, *_: object) -> None:
+    waiting_connections.discard(connection)
+
+
+@event.listens_for(Engine, "handle_error")
+def _after_error(context: Any) -> None:
+    if context.connection is not None:
+        waiting_connections.discard(context.connection)

@@ -9,13 +9,15 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from ._broker import Broker
 from ._errors import BrokerUnreachableError, CheckbackError, DatabaseUnavailableError
 from ._message import Message
-from ._transport import Transport
 from ._watchdog import supervise
+
+if TYPE_CHECKING:
+    from ._transport import Transport
 
 _log = logging.getLogger("checkback")
 
@@ -75,6 +77,9 @@ class Subscription:
         return self._is_registered and not has_outage and not self._closing.is_set()
 
     def start(self, inbox: InboxCalls) -> Future[None]:
+        # A service that only publishes does not load gRPC.
+        from ._transport import Transport
+
         if self._transport:
             raise CheckbackError("a consumer starts only once: create a new one")
         self._inbox = inbox
@@ -86,7 +91,7 @@ class Subscription:
             self._transport.submit(self._drain(timeout_s)).result()
             self._transport.close()
 
-    async def _start(self, transport: Transport) -> None:
+    async def _start(self, transport: "Transport") -> None:
         self._closed = asyncio.create_task(self._closing.wait())
         try:
             await self._register(transport)
@@ -96,15 +101,16 @@ class Subscription:
         except CheckbackError as error:
             raise CheckbackError(f"cannot start group {self.group} at {self.broker.address}: {error}") from error
 
-    async def _register(self, transport: Transport) -> None:
+    async def _register(self, transport: "Transport") -> None:
         for topic in self.topics:
-            await transport.query_route(topic)
+            # The broker creates a missing topic, if its settings allow that.
+            await transport.call("QueryRoute", topic={"name": topic})
         await self._heartbeat()
         self._is_registered = True
         self._tasks += [asyncio.create_task(self._consume(topic)) for topic in self.topics * self.concurrency]
         self._tasks.append(asyncio.create_task(self._send_heartbeats()))
 
-    async def _register_later(self, transport: Transport) -> None:
+    async def _register_later(self, transport: "Transport") -> None:
         while not self._is_registered and not self._closing.is_set():
             try:
                 await self._register(transport)

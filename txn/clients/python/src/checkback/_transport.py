@@ -56,8 +56,8 @@ class _Channel(Channel):
 class Transport:
     """One client of the broker, in one process. Its coroutines must run through `submit`."""
 
-    def __init__(self, broker: Broker, consumer_group: str | None = None) -> None:
-        require_native_threads()
+    def __init__(self, broker: Broker, consumer_group: str) -> None:
+        _require_native_threads()
         self._broker = broker
         self._addresses = parse_addresses(broker.address)
         self._consumer_group = consumer_group
@@ -80,13 +80,12 @@ class Transport:
         # An empty context keeps the caller's trace out of long-lived tasks.
         return contextvars.Context().run(asyncio.run_coroutine_threadsafe, coroutine, self._loop)
 
-    def close(self, *, wait: bool = True) -> None:
+    def close(self) -> None:
         """Cancels open calls, and disconnects."""
         if self.is_running():
             with suppress(RuntimeError):  # Another thread has just closed the loop.
                 self._loop.call_soon_threadsafe(self._stopping.set)
-            if wait:
-                self._thread.join()
+            self._thread.join()
 
     async def call(
         self, method: str, *, min_timeout_s: float = 0, headers: Mapping[str, str | bytes] | None = None, **fields: Any
@@ -133,11 +132,6 @@ class Transport:
         advice = "check the broker, its address (CHECKBACK_BROKER) and TLS"
         raise error_type(f"{method} failed ({'; '.join(failures)}): {advice}")
 
-    async def query_route(self, topic: str) -> Any:
-        """Returns the topic's queues. The broker creates a missing topic, if its settings allow that."""
-        responses = await self.call("QueryRoute", topic={"name": topic})
-        return responses[0].message_queues
-
     def _choose_channel(self) -> _Channel:
         channel = self._channel
         if channel is None:
@@ -175,22 +169,18 @@ class Transport:
                 task.cancel()
             await asyncio.wait(tasks, timeout=0.1)
         if self._channel:
-            group = {"name": self._consumer_group} if self._consumer_group else None
             with suppress(CheckbackError):
-                await self.call("NotifyClientTermination", group=group)
+                await self.call("NotifyClientTermination", group={"name": self._consumer_group})
         if self._channel:
             self._channel.close()
 
 
-def require_native_threads() -> None:
+def _require_native_threads() -> None:
     """In a green thread, the transport's event loop would count as running in all code of the process."""
     gevent = sys.modules.get("gevent.monkey")
     eventlet = sys.modules.get("eventlet.patcher")
     if (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")):
-        raise SetupError(
-            "checkback does not support gevent or eventlet: "
-            "use gunicorn's `--worker-class gthread`, or Celery's `--pool threads` or `--pool prefork`"
-        )
+        raise SetupError("a consumer does not support gevent or eventlet: run it in a process without monkey patching")
 
 
 def _is_rejection(error: Exception) -> bool:
@@ -201,7 +191,7 @@ def _is_rejection(error: Exception) -> bool:
 
 
 def _require_success(method: str, responses: list[Any], headers: Mapping[str, object]) -> None:
-    if not responses or (method == "SendMessage" and responses[0].status.code == _OK and not responses[0].entries):
+    if not responses:
         raise CheckbackError("the broker sent no result")
     accepted = (_OK, _MESSAGE_NOT_FOUND) if method == "ReceiveMessage" else (_OK,)
     for part in [*getattr(responses[0], "entries", ()), responses[0]]:

@@ -1,66 +1,54 @@
-"""Shows a test what its transactions have published. It needs the migrated database, but no broker or checker."""
+"""Reads the outbox table, so that a test sees what its transactions have published. No relay may empty the table."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from unittest.mock import patch
-from uuid import UUID
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import timedelta
 
 from . import _sql
 from ._connection import current_transaction
 from ._coroutines import run_sync
-from ._message import OutgoingMessage
-from ._publisher import AsyncPublisher, Publisher, _now_ms, new_transaction_id
 
-__all__ = ["Recorder", "record"]
+__all__ = ["OutboxMessage", "apublished", "published"]
 
 
-class Recorder:
-    """The messages of one `record` block."""
+@dataclass(frozen=True)
+class OutboxMessage:
+    """A row of the outbox table. The properties include the trace context."""
 
-    def __init__(self) -> None:
-        self._messages: list[tuple[UUID, OutgoingMessage]] = []
-
-    def published(self, connection: object = None) -> list[OutgoingMessage]:
-        """Returns the messages that are committed or in the connection's open transaction, in call order.
-
-        The default connection is that of `checkback.django`.
-        """
-        if connection is None:
-            from .django import _connection
-
-            connection = _connection()
-        return run_sync(self._published(current_transaction(connection, is_async=False)))
-
-    async def apublished(self, connection: object) -> list[OutgoingMessage]:
-        """Works like `published`, on an asynchronous session or connection."""
-        return await self._published(current_transaction(connection, is_async=True))
-
-    async def _published(self, transaction: _sql.Transaction) -> list[OutgoingMessage]:
-        return [
-            message
-            for tx_id, message in self._messages
-            if await transaction.select(_sql.SELECT_MARKER, {"id": tx_id.bytes})
-        ]
+    group: str
+    topic: str
+    body: bytes
+    tag: str | None
+    keys: tuple[str, ...]
+    properties: Mapping[str, str]
+    delay: timedelta
+    order_key: str | None
 
 
-@contextmanager
-def record(publisher: Publisher | AsyncPublisher | None = None) -> Iterator[Recorder]:
-    """Records the publisher's messages instead of sending them. The default is that of `checkback.django`."""
-    if publisher is None:
-        from .django import _publisher
+def published(connection: object) -> list[OutboxMessage]:
+    """Returns the messages that are committed or in the connection's open transaction, oldest first."""
+    return run_sync(_read(current_transaction(connection, is_async=False)))
 
-        publisher = _publisher()
-    if "_write_and_send" in vars(publisher):
-        raise RuntimeError("this publisher is already recorded: use the outer recorder")
-    recorder = Recorder()
 
-    async def write_and_record(transaction: _sql.Transaction, _: _sql.Dialect, message: OutgoingMessage) -> UUID:
-        tx_id = new_transaction_id(_now_ms())
-        recorder._messages.append((tx_id, message))
-        if message.order_key:
-            await transaction.flush()
-        await transaction.write(_sql.INSERT_RECORDED_MARKER, publisher._marker(tx_id, message))
-        return tx_id
+async def apublished(connection: object) -> list[OutboxMessage]:
+    """Works like `published`, on an asynchronous session or connection."""
+    return await _read(current_transaction(connection, is_async=True))
 
-    with patch.object(publisher, "_write_and_send", write_and_record):
-        yield recorder
+
+async def _read(transaction: _sql.Transaction) -> list[OutboxMessage]:
+    rows = await transaction.select_all(_sql.SELECT_OUTBOX, {})
+    return [
+        OutboxMessage(
+            group=group,
+            topic=topic,
+            body=bytes(body),
+            tag=tag,
+            keys=tuple(keys.split(" ")) if keys else (),
+            properties=json.loads(properties or "{}"),
+            delay=timedelta(milliseconds=delay_ms or 0),
+            # The column is binary on MySQL.
+            order_key=order_key.decode() if isinstance(order_key, bytes) else order_key,
+        )
+        for group, topic, body, tag, keys, properties, delay_ms, order_key in rows
+    ]

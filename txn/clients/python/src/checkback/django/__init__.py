@@ -1,15 +1,15 @@
 """The Django app. Its setting is `CHECKBACK = {"GROUP": "orders", "BROKER": Broker(...), "DATABASE": "default"}`.
 
-Only `GROUP` is required, and only to publish.
+All keys are optional. Only consumers use `BROKER`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import timedelta
-from functools import cache, partial
+from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, NoReturn, TypeVar
+from typing import Any, TypeVar
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -17,7 +17,6 @@ from django.db import connections
 from django.utils.encoding import force_str
 
 from .. import Message, Publisher, SetupError
-from .._django import DjangoTransaction, aliases_in_transaction
 from .._message import Body
 from .._sql import Isolation, is_read
 
@@ -51,9 +50,8 @@ def _reject_write(inbox_alias: str, execute: Any, sql: Any, parameters: Any, man
     return execute(sql, parameters, many, context)
 
 
-_DEFAULTS = {"GROUP": None, "BROKER": None, "DATABASE": "default"}
+_DEFAULTS = {"GROUP": "default", "BROKER": None, "DATABASE": "default"}
 _handlers_by_group: dict[str, dict[str, _Handler]] = {}
-_cached_publisher = cache(Publisher)
 
 
 def publish(
@@ -66,33 +64,27 @@ def publish(
     properties: Mapping[str, str] | None = None,
     delay: timedelta = timedelta(),
     order_key: str | None = None,
-    **misspelled: NoReturn,
-) -> str:
+) -> None:
     """Publishes a message if and only if the enclosing `atomic()` commits. See `Publisher.publish`.
 
     `using` names the alias of that transaction. It is required while several aliases are inside `atomic()`.
     """
-    aliases = aliases_in_transaction()
-    try:
-        if using is None and len(aliases) > 1:
-            raise SetupError(f"the databases {aliases} are all inside `atomic()`: name that of your rows with `using=`")
-        if using is None:
-            using = aliases[0] if aliases else _settings()["DATABASE"]
-        return _publisher().publish(
-            connections[using],
-            topic,
-            body,
-            tag=tag,
-            keys=keys,
-            properties=properties,
-            delay=delay,
-            order_key=order_key,
-            **misspelled,
-        )
-    except BaseException:
-        for alias in [using] if using in aliases else aliases:
-            DjangoTransaction(connections[alias]).prevent_commit()
-        raise
+    configured = _settings()
+    connection = connections[using or _alias_in_transaction() or configured["DATABASE"]]
+    Publisher(configured["GROUP"]).publish(
+        connection, topic, body, tag=tag, keys=keys, properties=properties, delay=delay, order_key=order_key
+    )
+
+
+def _alias_in_transaction() -> str | None:
+    # `get_autocommit` would open a connection that is closed.
+    connected = [
+        connection for connection in connections.all(initialized_only=True) if connection.connection is not None
+    ]
+    aliases = [connection.alias for connection in connected if not connection.get_autocommit()]
+    if len(aliases) > 1:
+        raise SetupError(f"the databases {aliases} are all inside `atomic()`: name that of your rows with `using=`")
+    return aliases[0] if aliases else None
 
 
 def handler(
@@ -126,14 +118,3 @@ def _settings() -> dict[str, Any]:
     if unknown := configured.keys() - _DEFAULTS.keys():
         raise ImproperlyConfigured(f"CHECKBACK has the unknown keys {sorted(unknown)}: use {list(_DEFAULTS)}")
     return {**_DEFAULTS, **configured}
-
-
-def _connection() -> Any:
-    return connections[_settings()["DATABASE"]]
-
-
-def _publisher() -> Publisher:
-    configured = _settings()
-    if not configured["GROUP"]:
-        raise ImproperlyConfigured('set CHECKBACK = {"GROUP": ...} to the name in `txn-checker --group`')
-    return _cached_publisher(configured["GROUP"], configured["BROKER"])

@@ -1,9 +1,9 @@
 """Names the app, whose label would otherwise be `django`."""
 
 from django.apps import AppConfig
+from django.db import connections
 
-from .._transport import require_native_threads
-from . import _connection, _settings
+from . import _settings
 
 
 class CheckbackConfig(AppConfig):
@@ -12,6 +12,4 @@ class CheckbackConfig(AppConfig):
 
     def ready(self) -> None:
         # A wrong key or alias in the setting fails at the start. This opens no connection.
-        _connection()
-        if _settings()["GROUP"]:
-            require_native_threads()
+        connections[_settings()["DATABASE"]]
