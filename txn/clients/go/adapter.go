@@ -1,4 +1,4 @@
-// What this package needs from a database library, and how database/sql provides it.
+// What an inbox needs from a database library, and how database/sql provides it.
 
 package checkback
 
@@ -19,8 +19,6 @@ type TxAdapter interface {
 	// Exec runs a statement and returns the number of rows that it changed.
 	Exec(ctx context.Context, query string, args ...any) (int64, error)
 	QueryRow(ctx context.Context, query string, args ...any) Row
-	// Abort undoes the outermost transaction, and makes its commit fail. It must work after ctx is cancelled.
-	Abort(ctx context.Context)
 }
 
 // DBAdapter is a connection pool of a database library whose transactions have the type T.
@@ -46,9 +44,6 @@ func (t sqlTx) Exec(ctx context.Context, query string, args ...any) (int64, erro
 func (t sqlTx) QueryRow(ctx context.Context, query string, args ...any) Row {
 	return t.tx.QueryRowContext(ctx, query, args...)
 }
-
-// Abort ignores the error, because database/sql rejects a commit also after a failed rollback.
-func (t sqlTx) Abort(context.Context) { _ = t.tx.Rollback() }
 
 // NewSQLAdapter adapts a library on top of database/sql, such as GORM. wrap converts a transaction to the library's type.
 func NewSQLAdapter[T any](db *sql.DB, dialect Dialect, wrap func(context.Context, *sql.Tx) T) DBAdapter[T] {

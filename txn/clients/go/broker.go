@@ -27,7 +27,7 @@ type Broker struct {
 	SecretKey Secret
 	// TLS turns TLS on. The default trusts the certificates in $MQ_CA_FILE. Without either, connections are plaintext.
 	TLS *tls.Config `json:"-"`
-	// DialOptions are applied after this package's own, for example to add interceptors. They must not repeat a send.
+	// DialOptions are applied after this package's own, for example to add interceptors.
 	DialOptions []grpc.DialOption `json:"-"`
 }
 

@@ -1,4 +1,4 @@
-// Tests that need no broker and no database. The crash table of txn-checker runs this module against real ones.
+// Tests of the consumer that need no broker and no database. The crash table of txn-relay runs this module against real ones.
 
 package checkback_test
 
@@ -20,8 +20,6 @@ import (
 	"time"
 
 	"checkback.example/checkback"
-	"checkback.example/checkback/checkbackgorm"
-	"checkback.example/checkback/checkbackpgx"
 	"checkback.example/checkback/internal/wire"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -34,43 +32,21 @@ func wantError(t *testing.T, err error, text string) {
 	}
 }
 
-func publisherConfig(address string) checkback.PublisherConfig {
-	return checkback.PublisherConfig{Broker: checkback.Broker{Address: address}, Dialect: checkback.MySQL, Group: "orders"}
-}
-
 func connect(ctx context.Context, broker checkback.Broker) error {
 	inbox := checkback.NewInbox(nil, checkback.MySQL, checkback.InboxConfig{Group: "points"})
 	_, err := checkback.NewConsumer(ctx, inbox, checkback.ConsumerConfig{Broker: broker, Topic: "PAID"})
 	return err
 }
 
-func TestPublishFailsWithoutTransaction(t *testing.T) {
-	var publisher checkback.Publisher
-	message := checkback.Message{Topic: "PAID"}
-	for _, err := range []error{
-		publisher.Publish(t.Context(), nil, message),
-		checkbackpgx.Publish(t.Context(), &publisher, nil, message),
-		checkbackgorm.Publish(&publisher, nil, message),
+func TestInvalidBrokerNamesItsFault(t *testing.T) {
+	const address = "127.0.0.1:8081;broker.example:8081"
+	for text, broker := range map[string]checkback.Broker{
+		"host:port":  {Address: address + ";broker"},
+		"RootCAs":    {Address: address, TLS: &tls.Config{InsecureSkipVerify: true}},
+		"SecretKey":  {Address: address, AccessKey: "user"},
+		"Broker.TLS": {Address: address, AccessKey: "user", SecretKey: "secret"},
 	} {
-		if !errors.Is(err, checkback.ErrNoTransaction) {
-			t.Errorf("got %v", err)
-		}
-	}
-}
-
-func TestInvalidPublisherConfigNamesItsFault(t *testing.T) {
-	for text, change := range map[string]func(*checkback.PublisherConfig){
-		"dialect":    func(c *checkback.PublisherConfig) { c.Dialect = "" },
-		"Group":      func(c *checkback.PublisherConfig) { c.Group = "" },
-		"host:port":  func(c *checkback.PublisherConfig) { c.Broker.Address += ";broker" },
-		"RootCAs":    func(c *checkback.PublisherConfig) { c.Broker.TLS = &tls.Config{InsecureSkipVerify: true} },
-		"SecretKey":  func(c *checkback.PublisherConfig) { c.Broker.AccessKey = "user" },
-		"Broker.TLS": func(c *checkback.PublisherConfig) { c.Broker.AccessKey, c.Broker.SecretKey = "user", "secret" },
-	} {
-		config := publisherConfig("127.0.0.1:8081;broker.example:8081")
-		change(&config)
-		_, err := checkback.NewPublisher(config)
-		wantError(t, err, text)
+		wantError(t, connect(t.Context(), broker), text)
 	}
 }
 
@@ -83,8 +59,7 @@ func TestUnsetSettingComesFromTheEnvironment(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(name, "invalid")
-			_, err := checkback.NewPublisher(publisherConfig(""))
-			wantError(t, err, text)
+			wantError(t, connect(t.Context(), checkback.Broker{}), text)
 		})
 	}
 }
@@ -181,45 +156,8 @@ func TestInboxReturnsPanicAsError(t *testing.T) {
 	wantError(t, err, "panic: bad message")
 }
 
-// abortOnlyTx is a transaction in which any statement panics.
-type abortOnlyTx struct {
-	checkback.TxAdapter
-	isAborted bool
-}
-
-func (tx *abortOnlyTx) Abort(context.Context) { tx.isAborted = true }
-
-func TestInvalidMessageAbortsTheTransaction(t *testing.T) {
-	for text, message := range map[string]checkback.Message{
-		"the body is empty":        {Topic: "PAID"},
-		"must not contain a space": {Topic: "PAID", Body: []byte("7"), Keys: []string{"order 7"}},
-		"the topic is empty":       {Body: []byte("7")},
-		"must not be negative":     {Topic: "PAID", Body: []byte("7"), Delay: -1},
-		"a delay and an order key": {Topic: "PAID", Body: []byte("7"), Delay: 1, OrderKey: "7"},
-		"has 129 bytes":            {Topic: "PAID", Body: []byte("7"), OrderKey: strings.Repeat("k", 129)},
-		"reserved prefix":          {Topic: "PAID", Body: []byte("7"), Properties: map[string]string{"CHECKBACK_HOME": "a:0"}},
-	} {
-		var tx abortOnlyTx
-		wantError(t, new(checkback.Publisher).PublishWith(t.Context(), &tx, message), text)
-		if !tx.isAborted {
-			t.Errorf("%s: the transaction can still commit", text)
-		}
-	}
-}
-
-func TestPanicAbortsTheTransaction(t *testing.T) {
-	var tx abortOnlyTx
-	defer func() {
-		if recover() == nil || !tx.isAborted {
-			t.Error("want a panic and an aborted transaction")
-		}
-	}()
-	_ = new(checkback.Publisher).PublishWith(t.Context(), &tx, checkback.Message{Topic: "PAID", Body: []byte("7")})
-}
-
 func TestBrokerDoesNotPrintItsSecret(t *testing.T) {
-	config := publisherConfig("127.0.0.1:8081")
-	config.Broker.SecretKey = "hunter2"
+	config := struct{ Broker checkback.Broker }{checkback.Broker{SecretKey: "hunter2"}}
 	var output strings.Builder
 	fmt.Fprintf(&output, "%v %+v %#v %s\n", config, &config, config, config.Broker.SecretKey)
 	for _, handler := range []slog.Handler{slog.NewTextHandler(&output, nil), slog.NewJSONHandler(&output, nil)} {

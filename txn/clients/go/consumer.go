@@ -120,7 +120,7 @@ func (c *Consumer[T]) connect(ctx context.Context, broker Broker) (err error) {
 }
 
 func (c *Consumer[T]) join(ctx context.Context, options ...grpc.CallOption) error {
-	if _, err := c.transport.queryRoute(ctx, c.config.Topic, options...); err != nil {
+	if err := c.transport.queryRoute(ctx, c.config.Topic, options...); err != nil {
 		return err
 	}
 	return c.heartbeat(ctx)

@@ -17,19 +17,33 @@ const (
 	PostgreSQL Dialect = "postgres"
 	// MySQL is the dialect of MySQL and MariaDB.
 	MySQL Dialect = "mysql"
+	// SQLite is the dialect of SQLite. It has a publisher, but no inbox.
+	SQLite Dialect = "sqlite"
 )
 
-type statements struct {
-	selectRegisteredID string
-	insertMarker       string
-	insertInbox        string
-	selectInbox        string
-	raiseInboxBorn     string
-	selectHorizon      string
-	lockOrder          string
-	updateOrder        string
-	// selectOrder is empty if lockOrder returns the row.
-	selectOrder string
+const outboxColumns = `producer_group, topic, body, tag, message_keys, properties, delay_ms, order_key`
+
+var insertOutbox = map[Dialect]string{
+	PostgreSQL: `INSERT INTO checkback_outbox (` + outboxColumns + `) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`,
+	MySQL:      `INSERT INTO checkback_outbox (` + outboxColumns + `) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
+	SQLite:     `INSERT INTO checkback_outbox (` + outboxColumns + `) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
+}
+
+const (
+	// The comment lets MariaDB lock a row that has changed since the transaction's snapshot. MySQL ignores it.
+	mysqlLockOrderKey = `/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ INSERT INTO checkback_outbox_key
+		(producer_group, topic, order_key) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE version = version + 1`
+	// If the group orders the topic with half messages, the subquery finds no row, and a constraint rejects the message.
+	mysqlInsertOrdered = `INSERT INTO checkback_outbox (` + outboxColumns + `, key_version) VALUES (?, ?, ?, ?, ?, ?, ?, ?,
+		(SELECT version FROM checkback_outbox_key k LEFT JOIN checkback_direct_topic d USING (producer_group, topic)
+		WHERE k.producer_group = ? AND k.topic = ? AND k.order_key = ? AND d.topic IS NULL))`
+)
+
+type inboxStatements struct {
+	insertInbox    string
+	selectInbox    string
+	raiseInboxBorn string
+	selectHorizon  string
 }
 
 // postgresDurable is true if the commit will be durable. It also turns synchronous_commit on for the transaction.
@@ -39,17 +53,10 @@ const postgresDurable = `current_setting('fsync') = 'on' AND set_config('synchro
 // onPrimary keeps Pgpool-II from sending a query to a standby. It must be the first text of the query.
 const onPrimary = `/*NO LOAD BALANCE*/ `
 
-// withoutSnapshotCheck lets MariaDB lock a row that has changed since the transaction's snapshot. MySQL ignores it.
-const withoutSnapshotCheck = `/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ `
-
 const (
-	selectDatabaseID   = onPrimary + `SELECT id FROM checkback_database`
-	selectRegisteredID = onPrimary + `SELECT d.id FROM checkback_database d, checkback_cleaned c WHERE c.producer_group = `
-	intoMarker         = `INTO checkback_marker (tx_id, producer_group, topic, state, mode, created_ms, message_keys) `
-	intoOrder          = `INTO checkback_order (producer_group, topic, order_key, updated_hour) `
-	intoInbox          = `INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id) `
-	selectInbox        = onPrimary + `SELECT born_ms, COALESCE(LENGTH(message_id) = 0, FALSE) FROM checkback_inbox WHERE `
-	selectHorizon      = onPrimary + `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
+	intoInbox     = `INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id) `
+	selectInbox   = onPrimary + `SELECT born_ms, COALESCE(LENGTH(message_id) = 0, FALSE) FROM checkback_inbox WHERE `
+	selectHorizon = onPrimary + `SELECT horizon_ms FROM checkback_inbox_horizon WHERE `
 )
 
 const (
@@ -65,41 +72,20 @@ const (
 	mysqlFinishInbox = `UPDATE checkback_inbox SET message_id = ? WHERE row_key = ? AND LENGTH(message_id) = 0`
 )
 
-var dialects = map[Dialect]*statements{
+var dialects = map[Dialect]*inboxStatements{
 	PostgreSQL: {
-		selectRegisteredID: selectRegisteredID + `$1`,
-		insertMarker: `INSERT ` + intoMarker + `SELECT $1::bytea, $2::text, $3::text, 1, 0, $4::bigint, $5::bytea
-			FROM checkback_database WHERE id = $6 AND ` + postgresDurable,
 		insertInbox:    postgresInsertInbox + postgresSkipDuplicate,
 		selectInbox:    selectInbox + `row_key = $1`,
 		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, $1) WHERE row_key = $2`,
 		selectHorizon:  selectHorizon + `subscription_id = $1 AND horizon_ms > $2 AND allow_until_ms <= $3`,
-		lockOrder: `INSERT ` + intoOrder + `VALUES ($1, $2, $3, $4)
-			ON CONFLICT (producer_group, topic, order_key) DO UPDATE SET home = checkback_order.home RETURNING last_tx_id, home`,
-		updateOrder: `UPDATE checkback_order SET last_tx_id = $1, home = $2, updated_hour = $3
-			WHERE producer_group = $4 AND topic = $5 AND order_key = $6`,
 	},
 	MySQL: {
-		selectRegisteredID: selectRegisteredID + `?`,
-		insertMarker:       `INSERT ` + intoMarker + `SELECT ?, ?, ?, 1, 0, ?, ? FROM checkback_database WHERE id = ?`,
 		// IGNORE would also cut a long value, so the inbox checks lengths first.
 		insertInbox:    `INSERT IGNORE ` + intoInbox + `VALUES (?, ?, ?, ?, ?)`,
 		selectInbox:    selectInbox + `row_key = ?`,
 		raiseInboxBorn: `UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, ?) WHERE row_key = ?`,
 		selectHorizon:  selectHorizon + `subscription_id = ? AND horizon_ms > ? AND allow_until_ms <= ?`,
-		lockOrder:      withoutSnapshotCheck + `INSERT ` + intoOrder + `VALUES (?, ?, ?, ?) ON DUPLICATE KEY UPDATE home = home`,
-		updateOrder: withoutSnapshotCheck + `UPDATE checkback_order SET last_tx_id = ?, home = ?, updated_hour = ?
-			WHERE producer_group = ? AND topic = ? AND order_key = ?`,
-		selectOrder: withoutSnapshotCheck + `SELECT last_tx_id, home FROM checkback_order
-			WHERE producer_group = ? AND topic = ? AND order_key = ? FOR UPDATE`,
 	},
-}
-
-func (d Dialect) statements() (*statements, error) {
-	if found := dialects[d]; found != nil {
-		return found, nil
-	}
-	return nil, errors.New("the dialect must be checkback.PostgreSQL or checkback.MySQL")
 }
 
 // mysqlError finds the number in an error's text, because MySQL's driver has no method for it.
@@ -130,10 +116,10 @@ func isReadOnly(err error) bool {
 	return slices.Contains([]string{"25006", "1290", "1792", "1836"}, errorCode(err))
 }
 
-// explainMissingTable wraps a missing-table error in [ErrNoChecker], with advice. Other errors pass through.
+// explainMissingTable adds advice to a missing-table error. Other errors pass through.
 func explainMissingTable(err error) error {
 	if code := errorCode(err); code == "42P01" || code == "1146" {
-		return fmt.Errorf("%w: %s (%w)", ErrNoChecker, migrationAdvice, err)
+		return fmt.Errorf("apply the migration that `txn-relay schema` prints, or start txn-relay with `--create-tables`: %w", err)
 	}
 	return err
 }

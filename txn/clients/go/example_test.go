@@ -15,11 +15,10 @@ import (
 var db, evenAccounts, oddAccounts *sql.DB
 
 func ExamplePublisher_Publish() {
-	publisher, err := checkback.NewPublisher(checkback.PublisherConfig{Group: "orders", Dialect: checkback.PostgreSQL})
+	publisher, err := checkback.NewPublisher(checkback.PublisherConfig{Dialect: checkback.PostgreSQL})
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer publisher.Close()
 
 	pay := func(ctx context.Context, order string) error {
 		tx, err := db.BeginTx(ctx, nil)

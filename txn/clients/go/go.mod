@@ -6,6 +6,7 @@ require (
 	github.com/go-sql-driver/mysql v1.9.3
 	github.com/google/uuid v1.6.0
 	github.com/jackc/pgx/v5 v5.8.0
+	github.com/mattn/go-sqlite3 v1.14.55
 	go.opentelemetry.io/otel v1.41.0
 	google.golang.org/grpc v1.80.0
 	google.golang.org/protobuf v1.36.12

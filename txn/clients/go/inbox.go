@@ -26,6 +26,9 @@ var ErrTooOld = errors.New("the message is older than the inbox's horizon")
 // ErrDatabaseUnavailable reports that the inbox could not write or read its own row, which is no fault of the message.
 var ErrDatabaseUnavailable = errors.New("the database is unavailable")
 
+// ErrNotDurable reports that PostgreSQL runs with fsync off, so it could lose the effect of an acknowledged message.
+var ErrNotDurable = errors.New("the database is not durable: set fsync = on")
+
 // Delivery is a message that a consumer has received.
 type Delivery struct {
 	Message
@@ -59,10 +62,10 @@ type Handler[T any] func(ctx context.Context, tx T, delivery Delivery) error
 
 // InboxConfig describes an [Inbox].
 type InboxConfig struct {
-	// Group is the consumer group. The checker of this database deletes its old rows.
+	// Group is the consumer group. The relay of this database deletes its old rows.
 	Group string
 	// Key optionally returns a business key. Then only the first message with that key has an effect, in each topic and
-	// tag, until the checker deletes its row after seven days. By default two deliveries are the same message if they
+	// tag, until the relay deletes its row after seven days. By default two deliveries are the same message if they
 	// have the same id and [Delivery.Fingerprint].
 	Key func(Delivery) string
 	// Isolation is one of the four levels of standard SQL. The default is that of the database. After a deadlock or a
@@ -163,6 +166,8 @@ func (c InboxConfig) validate(dialect Dialect) error {
 	if c.Timeout != 0 && c.Timeout < time.Millisecond {
 		return fmt.Errorf("Timeout must be at least 1ms, not %s", c.Timeout)
 	}
-	_, err := dialect.statements()
-	return err
+	if dialects[dialect] == nil {
+		return errors.New("the dialect of an inbox must be checkback.PostgreSQL or checkback.MySQL")
+	}
+	return nil
 }

@@ -1,25 +1,19 @@
-// A message, its validation, and its form in the protocol.
+// A message, and its forms in the outbox and in the protocol.
 
 package checkback
 
 import (
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"checkback.example/checkback/internal/wire"
-	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/propagation"
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
-
-// maxOrderKeyBytes is the limit of the SQL contract.
-const maxOrderKeyBytes = 128
 
 const delayProperty = "CHECKBACK_DELAY_MS"
 
@@ -34,28 +28,20 @@ type Message struct {
 	// Properties must have no name that starts with CHECKBACK_. Unless they have a traceparent, the message gets
 	// the OpenTelemetry trace of the context in which it is published.
 	Properties map[string]string
-	// Delay hides the message for this time from the commit, rounded up to milliseconds. It is zero in a [Delivery].
+	// Delay hides the message for at least this time from the commit. It is zero in a [Delivery].
 	Delay time.Duration
 	// OrderKey puts the topic's messages with this key into one queue, in the order of their commits. The key stays
 	// locked until the transaction ends. It takes up to 128 bytes, excludes a Delay, and is empty in a [Delivery].
 	OrderKey string
 }
 
+// validate leaves all other rules to the constraints of the outbox table.
 func (m Message) validate() error {
-	switch {
-	case m.Topic == "":
-		return errors.New("the topic is empty")
-	case len(m.Body) == 0:
-		return errors.New("the body is empty")
-	case m.Delay < 0:
+	if m.Delay < 0 {
 		return fmt.Errorf("the delay %s must not be negative", m.Delay)
-	case m.Delay > 0 && m.OrderKey != "":
-		return errors.New("a message cannot have both a delay and an order key")
-	case len(m.OrderKey) > maxOrderKeyBytes:
-		return fmt.Errorf("the order key has %d bytes, but the limit is %d", len(m.OrderKey), maxOrderKeyBytes)
 	}
 	for _, key := range m.Keys {
-		// The broker stores all keys in one property, separated by spaces.
+		// The outbox stores all keys in one column, separated by spaces.
 		if strings.Contains(key, " ") {
 			return fmt.Errorf("the key %q must not contain a space", key)
 		}
@@ -68,27 +54,26 @@ func (m Message) validate() error {
 	return nil
 }
 
-// toHalfMessage copies the properties, so the caller may add more.
-func (m Message) toHalfMessage(ctx context.Context, id uuid.UUID) *wire.Message {
+// encodeProperties returns a JSON object that includes the trace, or "" if the object would be empty.
+func (m Message) encodeProperties(ctx context.Context) (string, error) {
 	properties := map[string]string{}
 	maps.Copy(properties, m.Properties)
 	if properties["traceparent"] == "" {
 		propagation.TraceContext{}.Inject(ctx, propagation.MapCarrier(properties))
 	}
-	if m.Delay > 0 {
-		properties[delayProperty] = strconv.FormatInt((m.Delay-1).Milliseconds()+1, 10)
+	if len(properties) == 0 {
+		return "", nil
 	}
-	system := &wire.SystemProperties{
-		MessageId:     fmt.Sprintf("%X", id[:]),
-		MessageType:   wire.MessageType_TRANSACTION,
-		BodyEncoding:  wire.Encoding_IDENTITY,
-		BornTimestamp: timestamppb.Now(),
-		Keys:          m.Keys,
+	encoded, err := json.Marshal(properties)
+	return string(encoded), err
+}
+
+// delayMs rounds up, so that a delay never ends early.
+func (m Message) delayMs() int64 {
+	if m.Delay == 0 {
+		return 0
 	}
-	if m.Tag != "" {
-		system.Tag = &m.Tag
-	}
-	return &wire.Message{Topic: &wire.Resource{Name: m.Topic}, UserProperties: properties, SystemProperties: system, Body: m.Body}
+	return (m.Delay - 1).Milliseconds() + 1
 }
 
 func (m Message) clone() Message {

@@ -37,7 +37,7 @@ const version = "0.1.0"
 const (
 	servicePath    = "/apache.rocketmq.v2.MessagingService/"
 	requestTimeout = 3 * time.Second
-	// longRequestTimeout is for calls that may create a topic or a group, or wait for an order key that moves.
+	// longRequestTimeout is for calls that may create a topic or a group.
 	longRequestTimeout = 15 * time.Second
 	// maxResponseBytes is above gRPC's default of 4 MiB, which a body alone may take.
 	maxResponseBytes = 16 << 20
@@ -208,10 +208,9 @@ func (t *transport) receive(ctx context.Context, request *wire.ReceiveMessageReq
 }
 
 // queryRoute also creates the topic, if the broker allows that.
-func (t *transport) queryRoute(ctx context.Context, topic string, options ...grpc.CallOption) ([]*wire.MessageQueue, error) {
-	var response wire.QueryRouteResponse
-	err := t.call(ctx, "QueryRoute", longRequestTimeout, &wire.QueryRouteRequest{Topic: &wire.Resource{Name: topic}}, &response, options...)
-	return response.MessageQueues, err
+func (t *transport) queryRoute(ctx context.Context, topic string, options ...grpc.CallOption) error {
+	request := &wire.QueryRouteRequest{Topic: &wire.Resource{Name: topic}}
+	return t.call(ctx, "QueryRoute", longRequestTimeout, request, &wire.QueryRouteResponse{}, options...)
 }
 
 type statusError struct{ status *wire.Status }

@@ -38,7 +38,7 @@ func TestOnlyAFailureOfTheBrokerReplacesTheConnection(t *testing.T) {
 		}
 		defer client.conn.Close()
 		for range 2 {
-			_, _ = client.queryRoute(t.Context(), "PAID")
+			_ = client.queryRoute(t.Context(), "PAID")
 		}
 		if first, second := <-dialled, <-dialled; (first != second) != row.isReplaced {
 			t.Errorf("%v: the calls went to %s and %s", row, first, second)

@@ -11,66 +11,23 @@ import (
 	"gorm.io/gorm"
 )
 
-var errDryRun = errors.New("a DryRun session writes no rows: use a session without DryRun")
-
-// Publish makes message a part of tx: consumers get it if and only if the outermost transaction commits with it. tx comes
-// from Transaction or Begin, or is the argument of a hook. Publish uses its context.
-//
-// If Publish fails, it has rolled the outermost transaction back, also if tx is nested. It returns
-// [checkback.ErrNoTransaction] if tx is no transaction.
-//
-// If the statement of a hook commits by itself and changes no row, the message is left out, or the statement fails with
-// [ErrNoRowChanged].
+// Publish is [checkback.Publisher.Publish] for a transaction of GORM, and uses its context. tx comes from Transaction or
+// Begin, or is the argument of a hook. Otherwise Publish returns [checkback.ErrNoTransaction].
 func Publish(publisher *checkback.Publisher, tx *gorm.DB, message checkback.Message) error {
-	sqlTx, err := unwrapOrRollBack(tx)
-	if err != nil {
-		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, err)
+	// GORM runs no statement in these two cases.
+	if tx != nil && (tx.Error != nil || tx.DryRun) {
+		return tx.Error
 	}
-	if skip, err := guardHook(tx, sqlTx); err != nil {
-		return fmt.Errorf("checkback: publish to %q: %w", message.Topic, errors.Join(err, sqlTx.Rollback()))
-	} else if skip {
-		return nil
+	if tx == nil || !isTransaction(tx.Statement.ConnPool) {
+		return fmt.Errorf("checkback: publish to %q: %w, such as the tx of db.Transaction, or that of a hook without SkipDefaultTransaction",
+			message.Topic, checkback.ErrNoTransaction)
 	}
-	return publisher.Publish(tx.Statement.Context, sqlTx, message)
+	return publisher.Publish(tx.Statement.Context, tx.Statement.ConnPool, message)
 }
 
-func unwrapOrRollBack(tx *gorm.DB) (*sql.Tx, error) {
-	if tx == nil {
-		return nil, checkback.ErrNoTransaction
-	}
-	connection := unwrap(tx.Statement.ConnPool)
-	committer, isTransaction := connection.(gorm.TxCommitter)
-	sqlTx, isKnown := connection.(*sql.Tx)
-	var err error
-	switch {
-	case !isTransaction:
-		return nil, fmt.Errorf("%w, such as the tx of db.Transaction, or that of a hook without SkipDefaultTransaction", checkback.ErrNoTransaction)
-	case isKnown && sqlTx == nil:
-		// Begin has failed.
-		return nil, errors.Join(checkback.ErrNoTransaction, tx.Error)
-	case !isKnown:
-		err = fmt.Errorf("the wrapper %T may run statements outside its transaction: pass its *sql.Tx to Publisher.Publish", connection)
-	case tx.DryRun:
-		err = errDryRun
-	case tx.Error != nil:
-		err = fmt.Errorf("tx carries an earlier error: %w", tx.Error)
-	default:
-		return sqlTx, nil
-	}
-	return nil, errors.Join(err, committer.Rollback())
-}
-
-// unwrap removes our wrapper and those of PrepareStmt, whose QueryRowContext loses the error of a failed preparation.
-func unwrap(connection gorm.ConnPool) gorm.ConnPool {
-	switch wrapper := connection.(type) {
-	case *guardedTx:
-		return wrapper.Tx
-	case *gorm.PreparedStmtTX:
-		return unwrap(wrapper.Tx)
-	case *gorm.PreparedStmtDB:
-		return unwrap(wrapper.ConnPool)
-	}
-	return connection
+func isTransaction(connection gorm.ConnPool) bool {
+	_, canCommit := connection.(gorm.TxCommitter)
+	return canCommit
 }
 
 // NewInbox returns an inbox whose handlers get a transaction of db. It does not connect yet. It fails unless db is a
@@ -84,21 +41,44 @@ func NewInbox(db *gorm.DB, config checkback.InboxConfig) (*checkback.Inbox[*gorm
 	case dialect != checkback.PostgreSQL && dialect != checkback.MySQL:
 		return nil, fmt.Errorf("checkback: an inbox needs GORM's driver postgres or mysql, but db has %s", dialect)
 	case db.DryRun:
-		return nil, fmt.Errorf("checkback: create the inbox: %w", errDryRun)
+		return nil, errors.New("checkback: an inbox must write rows: pass a session without DryRun")
 	}
 	adapter := checkback.NewSQLAdapter(pool, dialect, func(ctx context.Context, sqlTx *sql.Tx) *gorm.DB {
-		// A session with a context has its own Statement, so db is not changed.
-		tx := db.Session(&gorm.Session{NewDB: true, Context: ctx})
-		tx.Statement.ConnPool = sqlTx
-		// With dbresolver, each source has its own cache of statements.
-		if prepared, ok := db.Statement.ConnPool.(*gorm.PreparedStmtDB); ok {
-			tx.Statement.ConnPool = &gorm.PreparedStmtTX{Tx: sqlTx, PreparedStmtDB: prepared}
-		}
+		var connection gorm.Tx = sqlTx
 		// On PostgreSQL the inbox makes the server reject the commit.
 		if dialect == checkback.MySQL {
-			guardCommit(tx.Statement, sqlTx, func() error { return errHandlerCommit })
+			connection = &handlerTx{sqlTx, pool}
+		}
+		// A session with a context has its own Statement, so db is not changed.
+		tx := db.Session(&gorm.Session{NewDB: true, Context: ctx})
+		tx.Statement.ConnPool = connection
+		// With dbresolver, each source has its own cache of statements.
+		if prepared, ok := db.Statement.ConnPool.(*gorm.PreparedStmtDB); ok {
+			tx.Statement.ConnPool = &gorm.PreparedStmtTX{Tx: connection, PreparedStmtDB: prepared}
 		}
 		return tx
 	})
 	return checkback.NewInboxWith(adapter, dialect, config), nil
 }
+
+// unwrap removes the wrappers of PrepareStmt.
+func unwrap(connection gorm.ConnPool) gorm.ConnPool {
+	if prepared, ok := connection.(*gorm.PreparedStmtDB); ok {
+		return unwrap(prepared.ConnPool)
+	}
+	return connection
+}
+
+// handlerTx rolls back if a handler commits.
+type handlerTx struct {
+	*sql.Tx
+	pool *sql.DB
+}
+
+func (t *handlerTx) Commit() error {
+	_ = t.Rollback()
+	return errors.New("checkback: a handler must not commit: return nil instead")
+}
+
+// GetDBConn keeps [gorm.DB.DB] working.
+func (t *handlerTx) GetDBConn() (*sql.DB, error) { return t.pool, nil }

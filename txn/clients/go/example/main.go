@@ -27,7 +27,7 @@ const (
 var (
 	databaseURL   = flag.String("database", "", "postgres://user@host:port/db or mysql://user@host:port/db")
 	brokerAddress = flag.String("broker", "127.0.0.1:8081", "the broker's gRPC address")
-	group         = flag.String("group", "loyalty", "the checker's --group")
+	group         = flag.String("group", "loyalty", "the relay's --group")
 	consumerGroup = flag.String("consumer-group", "loyalty", "the group that consumes "+orderEventsTopic)
 	_             = flag.String("nameserver", "", "not used: a gRPC client needs only the broker")
 )
@@ -91,13 +91,12 @@ func run(ctx context.Context) error {
 		return err
 	}
 
-	broker := checkback.Broker{Address: *brokerAddress}
-	publisher, err := checkback.NewPublisher(checkback.PublisherConfig{Broker: broker, Dialect: dialect, Group: *group})
+	publisher, err := checkback.NewPublisher(checkback.PublisherConfig{Dialect: dialect, Group: *group})
 	if err != nil {
 		return err
 	}
-	defer publisher.Close()
 
+	broker := checkback.Broker{Address: *brokerAddress}
 	inbox := checkback.NewInbox(db, dialect, checkback.InboxConfig{Group: *consumerGroup})
 	consumer, err := checkback.NewConsumer(ctx, inbox, checkback.ConsumerConfig{Broker: broker, Topic: orderEventsTopic, Tags: "PAID"})
 	if err != nil {

@@ -1,0 +1,1 @@
+../../../txn-sdk/migrations/sqlite/0001_checkback.sql
