@@ -11,7 +11,6 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
-import org.springframework.context.annotation.Lazy;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.util.ClassUtils;
 
@@ -38,14 +37,11 @@ public class CheckbackAutoConfiguration {
         return new RocketMqClients(properties, tracing);
     }
 
-    // The bean recognises only transactions that begin after its creation, so it is never lazy.
     @Bean
-    @Lazy(false)
     @ConditionalOnMissingBean
-    @ConditionalOnProperty("checkback.group")
     Checkback checkback(CheckbackProperties properties, PlatformTransactionManager transactions,
-            RocketMqClients clients, PayloadCodec codec) {
-        return new Checkback(properties.group(), transactions, clients, codec);
+            PayloadCodec codec, TracePropagation tracing) {
+        return new Checkback(properties.group(), transactions, codec, tracing);
     }
 
     @Bean
@@ -55,7 +51,7 @@ public class CheckbackAutoConfiguration {
     }
 
     @Bean
-    @ConditionalOnMissingBean(CheckbackRecorder.class)
+    @ConditionalOnMissingBean(TestOutbox.class)
     InboxConsumers checkbackInboxConsumers(
             ConfigurableListableBeanFactory beans, RocketMqClients clients, Inbox inbox, PayloadCodec codec) {
         return new InboxConsumers(beans, clients, inbox, codec);
@@ -76,7 +72,6 @@ public class CheckbackAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.boot.actuate.health.HealthIndicator")
     @ConditionalOnProperty(name = "management.health.checkback.enabled", matchIfMissing = true)
-    @ConditionalOnMissingBean(CheckbackRecorder.class)
     static class Boot3Health {
         @Bean
         org.springframework.boot.actuate.health.HealthIndicator checkbackHealthIndicator(RocketMqClients clients) {
@@ -91,7 +86,6 @@ public class CheckbackAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.boot.health.contributor.HealthIndicator")
     @ConditionalOnProperty(name = "management.health.checkback.enabled", matchIfMissing = true)
-    @ConditionalOnMissingBean(CheckbackRecorder.class)
     static class Boot4Health {
         @Bean
         org.springframework.boot.health.contributor.HealthIndicator checkbackHealthContributor(RocketMqClients clients) {

@@ -1,6 +1,6 @@
 package io.checkback.spring;
 
-/** A message was not published, or its effect was not recorded in the inbox. */
+/** The inbox did not record a message's effect, or the starter cannot work as it is set up. The message says what to do. */
 public class CheckbackException extends RuntimeException {
     private static final long serialVersionUID = 1;
 

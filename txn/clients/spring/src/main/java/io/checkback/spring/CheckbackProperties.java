@@ -7,22 +7,21 @@ import org.springframework.boot.context.properties.bind.DefaultValue;
 /**
  * The properties below {@code checkback}.
  *
- * @param nameServer Addresses of the name servers, as host:port, separated by semicolons.
- * @param group Producer group, as given to txn-checker with --group. A service that only consumes needs none.
+ * @param nameServer Addresses of the name servers, as host:port, separated by semicolons. Only consumers use them.
+ * @param group Producer group of the published messages, as given to txn-relay with --group.
  * @param accessKey Name of the broker's user.
  * @param secretKey Password of the broker's user.
  * @param tlsCaFile PEM file of the CA that signed the servers' certificates. Setting it turns TLS on.
- * @param sendTimeout How long a publish waits for the broker, retries included. With an order key it limits each attempt.
- *     Consumers wait as long for a name server, and at least 3 s.
+ * @param requestTimeout How long a consumer waits for a name server or for the response to a heartbeat.
  */
 @ConfigurationProperties("checkback")
 public record CheckbackProperties(
         @DefaultValue("127.0.0.1:9876") String nameServer,
-        String group,
+        @DefaultValue("default") String group,
         String accessKey,
         String secretKey,
         String tlsCaFile,
-        @DefaultValue("3s") Duration sendTimeout) {
+        @DefaultValue("3s") Duration requestTimeout) {
 
     /** Omits the secret key. */
     @Override

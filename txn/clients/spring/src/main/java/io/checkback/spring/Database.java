@@ -1,14 +1,9 @@
 package io.checkback.spring;
 
 import java.sql.Connection;
-import java.sql.SQLException;
-import java.util.function.BooleanSupplier;
-import java.util.function.Predicate;
 import javax.sql.DataSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
-import org.springframework.jdbc.datasource.DataSourceUtils;
-import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -17,7 +12,7 @@ import org.springframework.util.ClassUtils;
 
 /** The database behind a transaction manager. It connects only when it is used. */
 final class Database {
-    static final String MIGRATION_ADVICE = "apply the migration that `txn-checker schema` prints";
+    static final String MIGRATION_ADVICE = "apply the migration that `txn-relay schema` prints";
     private static final boolean HAS_JPA =
             ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", Database.class.getClassLoader());
 
@@ -36,26 +31,21 @@ final class Database {
 
     /** Returns a template whose statements run in the current transaction, and rejects them if they would not. */
     JdbcTemplate inTransaction() {
-        requireTransactionalConnection();
-        return jdbc();
-    }
-
-    void requireTransactionalConnection() {
         if (!TransactionSynchronizationManager.hasResource(dataSource)) {
             throw new CheckbackException("the transaction does not expose its JDBC connection: configure a JpaDialect");
         }
         if (Boolean.TRUE.equals(jdbc.execute(Connection::getAutoCommit))) {
             throw new CheckbackException("the transaction's connection is in autocommit mode: turn autocommit off");
         }
+        return jdbc();
     }
 
-    /** Returns true until JPA has ended the current transaction. That includes the flush with which its commit begins. */
-    boolean hasOpenJpaTransaction() {
-        return HAS_JPA
-                && transactions instanceof JpaTransactionManager jpa
-                && TransactionSynchronizationManager.getResource(jpa.getEntityManagerFactory())
-                        instanceof EntityManagerHolder holder
-                && holder.getEntityManager().getTransaction().isActive();
+    /** Synchronization ends before the afterCompletion callbacks, in which a {@code @TransactionalEventListener} runs. */
+    boolean hasOpenTransaction() {
+        return TransactionSynchronizationManager.isActualTransactionActive()
+                && TransactionSynchronizationManager.isSynchronizationActive()
+                && TransactionSynchronizationManager.hasResource(dataSource)
+                && Boolean.FALSE.equals(jdbc.execute(Connection::getAutoCommit));
     }
 
     /** Returns null for a JDBC transaction manager. */
@@ -68,39 +58,23 @@ final class Database {
         return dataSource;
     }
 
-    /** Rolls the current transaction back and closes its connection, so that later statements and the commit fail. */
-    void abortTransaction() throws SQLException {
-        var connection = DataSourceUtils.getConnection(dataSource);
-        var target = DataSourceUtils.getTargetConnection(connection);
-        try (connection) {
-            connection.rollback();
-        } finally {
-            if (ShardRouters.HAS_SHARDINGSPHERE) {
-                ShardingSphere.preventCommitAfterClose(target);
-            }
-        }
-    }
-
-    /** Returns the template for Checkback's tables. On ShardingSphere, the transaction may then write to only one shard. */
+    /** Returns the template for the inbox's tables. On ShardingSphere, the transaction may then write to only one shard. */
     JdbcTemplate jdbc() {
         var sharded = shardingSphere();
         return sharded == null ? jdbc : sharded.pin();
     }
 
-    /** Returns true if the transaction is on ShardingSphere, and no write has shown its shard yet. */
-    boolean lacksShard() {
-        var sharded = shardingSphere();
-        return sharded != null && sharded.writes().first().isEmpty();
-    }
-
-    /** Binds a query to the shard that {@link #jdbc} has chosen, so that it can run after the transaction. */
-    BooleanSupplier bindToShard(Predicate<JdbcTemplate> query) {
+    /** Returns the template for the outbox. On ShardingSphere, it leads to the shard of the transaction's writes. */
+    JdbcTemplate outboxJdbc() {
         var sharded = shardingSphere();
         if (sharded == null) {
-            return () -> query.test(jdbc);
+            return jdbc;
         }
-        var shard = sharded.writes().first().orElseThrow();
-        return () -> jdbc.execute((Connection it) -> query.test(ShardingSphere.of(it, dataSource).jdbcOf(shard)));
+        if (sharded.writes().only().isEmpty() && jpa() != null) {
+            // Only a write shows the shard, and JPA defers its writes.
+            jpa().flush();
+        }
+        return sharded.jdbcOfWrites();
     }
 
     /** Returns null unless the transaction's connection is one of ShardingSphere. */

@@ -103,7 +103,7 @@ public class Inbox {
     }
 
     /**
-     * Runs the handler only for the first message with this business key, in each group, topic and tag. The checker
+     * Runs the handler only for the first message with this business key, in each group, topic and tag. The relay
      * deletes the key after seven days.
      */
     public boolean handle(String group, MessageExt message, String businessKey, Runnable handler) {

@@ -19,6 +19,7 @@ import org.springframework.jdbc.core.SqlParameterValue;
 record InboxRow(String group, String topic, String tag, String key, String messageId, String identity, long bornMs) {
     /** The width of {@code message_id} on MySQL. */
     private static final int MAX_IDENTITY_BYTES = 1024;
+    private static final String DELAY_PROPERTY = "CHECKBACK_DELAY_MS";
 
     InboxRow {
         if (messageId == null || messageId.isEmpty()) {
@@ -52,7 +53,7 @@ record InboxRow(String group, String topic, String tag, String key, String messa
 
     private static long delayMsOf(MessageExt message) {
         try {
-            return Math.max(0, Long.parseLong(requireNonNullElse(message.getProperty(Messages.DELAY_MS), "0")));
+            return Math.max(0, Long.parseLong(requireNonNullElse(message.getProperty(DELAY_PROPERTY), "0")));
         } catch (NumberFormatException malformed) {
             return 0;
         }

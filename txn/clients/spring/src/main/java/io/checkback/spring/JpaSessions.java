@@ -8,6 +8,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Set;
 import java.util.function.Consumer;
+import org.springframework.dao.InvalidDataAccessApiUsageException;
 import org.springframework.dao.support.DataAccessUtils;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
 import org.springframework.orm.jpa.EntityManagerHolder;
@@ -25,6 +26,7 @@ final class JpaSessions {
     private static final Method CREATE_ENTITY_MANAGER =
             ReflectionUtils.findMethod(JpaTransactionManager.class, "createEntityManagerForTransaction");
     private static final Set<String> WRITE_METHODS = Set.of("persist", "merge", "remove");
+    private static final ThreadLocal<Boolean> IS_FLUSHING = new ThreadLocal<>();
 
     private final JpaTransactionManager transactions;
 
@@ -36,13 +38,20 @@ final class JpaSessions {
     /** Sends the pending changes, as JPA does before a query. It throws what the commit would have thrown for them. */
     void flush() {
         var entities = current();
-        if (entities.getFlushMode() != FlushModeType.AUTO || isInCallback()) {
+        if (entities == null || !entities.getTransaction().isActive() || entities.getFlushMode() != FlushModeType.AUTO) {
             return;
         }
+        if (IS_FLUSHING.get() != null) {
+            throw new InvalidDataAccessApiUsageException("this publish must flush JPA's changes, which an entity callback cannot:"
+                    + " publish from the service's method instead");
+        }
+        IS_FLUSHING.set(true);
         try {
             entities.flush();
         } catch (RuntimeException failure) {
             throw DataAccessUtils.translateIfNecessary(failure, transactions.getJpaDialect());
+        } finally {
+            IS_FLUSHING.remove();
         }
     }
 
@@ -92,16 +101,6 @@ final class JpaSessions {
     private EntityManager current() {
         var resource = TransactionSynchronizationManager.getResource(transactions.getEntityManagerFactory());
         return resource instanceof EntityManagerHolder holder ? holder.getEntityManager() : null;
-    }
-
-    /** A flush in an entity callback would run that callback again. No API tells whether one is running. */
-    private static boolean isInCallback() {
-        return StackWalker.getInstance().walk(frames -> frames.anyMatch(frame -> isProvider(frame.getClassName())));
-    }
-
-    private static boolean isProvider(String type) {
-        return (type.startsWith("org.hibernate.") && !type.startsWith("org.hibernate.proxy."))
-                || type.startsWith("org.eclipse.persistence.");
     }
 
     private record HibernateCommitCheck(Runnable check) implements Synchronization {

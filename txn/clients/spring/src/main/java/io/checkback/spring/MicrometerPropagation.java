@@ -5,6 +5,7 @@ import static org.springframework.util.StringUtils.hasText;
 import io.micrometer.tracing.Span;
 import io.micrometer.tracing.Tracer;
 import io.micrometer.tracing.propagation.Propagator;
+import java.util.Map;
 import java.util.Set;
 import org.apache.rocketmq.common.message.Message;
 import org.springframework.beans.factory.BeanFactory;
@@ -21,14 +22,14 @@ record MicrometerPropagation(Tracer tracer, Propagator propagator) implements Tr
     }
 
     @Override
-    public void inject(Message message) {
+    public void inject(Map<String, String> properties) {
         var context = tracer.currentTraceContext().context();
         if (context == null) {
             return;
         }
-        propagator.inject(context, message, (carrier, name, value) -> {
+        propagator.inject(context, properties, (carrier, name, value) -> {
             if (FIELDS.contains(name) && hasText(value)) {
-                message.putUserProperty(name, value);
+                properties.put(name, value);
             }
         });
     }

@@ -1,31 +1,39 @@
 package io.checkback.spring;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import org.apache.rocketmq.common.message.MessageConst;
+import org.springframework.util.Assert;
 
 /**
- * The options of a message: {@code PublishOptions.key("order-7").withTag("gift")}. The publish validates them.
+ * The options of a message: {@code PublishOptions.key("order-7").withTag("gift")}. Each method throws
+ * {@link IllegalArgumentException} for a mistake that the outbox table cannot see.
  *
  * @param tag the tag, or null
- * @param properties user properties, whose names must not start with {@code CHECKBACK_}
- * @param delay the time from the commit to the delivery, rounded up to milliseconds; zero for none
+ * @param properties user properties, whose names must not be RocketMQ's own or start with {@code CHECKBACK_}
+ * @param delay the least time from the commit to the delivery, rounded up to milliseconds; zero for none
  * @param orderKey 1 to 128 bytes of UTF-8, or null. The messages of a topic and key enter one queue in the order of their
  *     commits. They cannot have a delay.
  */
 public record PublishOptions(
         String tag, List<String> keys, Map<String, String> properties, Duration delay, String orderKey) {
     public static final PublishOptions NONE = new PublishOptions(null, List.of(), Map.of(), Duration.ZERO, null);
-    private static final int MAX_MARKER_KEY_BYTES = 255;
 
     public PublishOptions {
         keys = List.copyOf(keys);
         properties = Map.copyOf(properties);
+        Assert.notNull(delay, "the delay is null: use Duration.ZERO for none");
+        keys.forEach(key -> Assert.doesNotContain(key, " ", "a key must not contain a space"));
+        for (var name : properties.keySet()) {
+            Assert.isTrue(!name.startsWith("CHECKBACK_") && !MessageConst.STRING_HASH_SET.contains(name),
+                    () -> "the property " + name + " is reserved: choose another name");
+        }
+        // These two characters separate properties on the wire.
+        Assert.isTrue((tag + keys + properties + orderKey).chars().noneMatch(it -> it == 1 || it == 2),
+                "a tag, key or property must not contain U+0001 or U+0002");
     }
 
     /** Returns options with one key, by which {@code mq explain} finds the message. */
@@ -61,14 +69,8 @@ public record PublishOptions(
         return new PublishOptions(tag, keys, properties, delay, orderKey);
     }
 
-    /** The publish rejects null like an empty key, so that a missing id does not silently drop the order. */
+    /** The table rejects null like an empty key, so that a missing id does not silently drop the order. */
     public PublishOptions withOrderKey(String orderKey) {
         return new PublishOptions(tag, keys, properties, delay, orderKey == null ? "" : orderKey);
-    }
-
-    /** Returns the value of the marker's column {@code message_keys}. */
-    byte[] markerKeys() {
-        var joined = String.join(" ", keys).getBytes(UTF_8);
-        return Arrays.copyOf(joined, Math.min(joined.length, MAX_MARKER_KEY_BYTES));
     }
 }

@@ -12,16 +12,13 @@ import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.exception.MQClientException;
-import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.remoting.RPCHook;
 import org.springframework.util.Assert;
 
-/** Creates official clients with the configured address, credentials and TLS. The caller starts and stops them. */
+/** Creates official consumers with the configured address, credentials and TLS. The caller starts and stops them. */
 public class RocketMqClients {
-    /** No checker may have this group. Each producer has its own connections, so all can share the name. */
-    private static final String SENDER_GROUP = "checkback-sender";
     /** How long a consumer that shuts down waits for its running handlers. */
     private static final long SHUTDOWN_TIMEOUT_MS = 10_000;
 
@@ -38,21 +35,6 @@ public class RocketMqClients {
         this.tls = hasText(properties.tlsCaFile()) ? ClientTls.trusting(properties.tlsCaFile()) : null;
         this.properties = properties;
         this.tracing = tracing;
-    }
-
-    /** Returns a plain producer. It is not in the checker's group, because it would receive checks and drop them. */
-    public DefaultMQProducer producer() {
-        var producer = new DefaultMQProducer(SENDER_GROUP, credentials()) {
-            @Override
-            public void start() throws MQClientException {
-                beforeStart(this);
-                super.start();
-            }
-        };
-        producer.setSendMsgTimeout(Math.toIntExact(properties.sendTimeout().toMillis()));
-        producer.setMqClientApiTimeout(producer.getSendMsgTimeout());
-        producer.setNamesrvAddr(properties.nameServer());
-        return producer;
     }
 
     /**
@@ -83,17 +65,11 @@ public class RocketMqClients {
                 super.shutdown();
             }
         };
-        // A short timeout for publishing must not fail the consumer's start or its heartbeats.
-        int sendTimeoutMs = Math.toIntExact(properties.sendTimeout().toMillis());
-        consumer.setMqClientApiTimeout(Math.max(consumer.getMqClientApiTimeout(), sendTimeoutMs));
+        consumer.setMqClientApiTimeout(Math.toIntExact(properties.requestTimeout().toMillis()));
         consumer.setNamesrvAddr(properties.nameServer());
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setAwaitTerminationMillisWhenShutdown(SHUTDOWN_TIMEOUT_MS);
         return consumer;
-    }
-
-    TracePropagation tracing() {
-        return tracing;
     }
 
     int stuckQueues() {
@@ -103,7 +79,7 @@ public class RocketMqClients {
     /** Returns the details of the health indicator. They are empty if the service is healthy. */
     Map<String, String> problems() {
         var problems = new TreeMap<String, String>();
-        if (!NameServers.isAnyReachable(properties.nameServer())) {
+        if (!runningConsumers.isEmpty() && !NameServers.isAnyReachable(properties.nameServer())) {
             problems.put("nameServer", "cannot connect to " + properties.nameServer());
         }
         for (var consumer : runningConsumers) {

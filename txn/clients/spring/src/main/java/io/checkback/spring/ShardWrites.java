@@ -14,8 +14,8 @@ import org.springframework.transaction.support.TransactionSynchronization;
 /**
  * The shards that one transaction of ShardingSphere has written to.
  *
- * <p>ShardingSphere commits its shards one by one, and continues after a failure. So a marker or an inbox row proves
- * something only if all writes of its transaction are in its own shard.
+ * <p>ShardingSphere commits its shards one by one, and continues after a failure. So a row of the outbox or the inbox
+ * commits atomically only with the writes in its own shard.
  */
 final class ShardWrites implements TransactionSynchronization {
     /** Has at most one entry for each logical connection. */
@@ -42,11 +42,13 @@ final class ShardWrites implements TransactionSynchronization {
         return CURRENT.computeIfAbsent(connection, it -> new ShardWrites());
     }
 
-    Optional<Shard> first() {
+    /** Returns the shard of all writes so far. Throws if there are several. */
+    Optional<Shard> only() {
+        requireOneShard();
         return shards.stream().findFirst();
     }
 
-    /** Returns the template of the shard that has Checkback's rows, or null. */
+    /** Returns the template of the shard that has the inbox's row, or null. */
     JdbcTemplate pinned() {
         return pinned;
     }
@@ -69,7 +71,13 @@ final class ShardWrites implements TransactionSynchronization {
     }
 
     private void requireOneShardIfPinned() {
-        if (pinned != null && shards.size() > 1) {
+        if (pinned != null) {
+            requireOneShard();
+        }
+    }
+
+    private void requireOneShard() {
+        if (shards.size() > 1) {
             throw new CheckbackException("the transaction writes to several shards, "
                     + shards.stream().map(Shard::name).toList() + ", which cannot commit together with a message:"
                     + " give each write the same sharding key, and change other shards in a listener");

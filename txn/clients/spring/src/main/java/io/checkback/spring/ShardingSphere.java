@@ -47,16 +47,6 @@ final class ShardingSphere {
         return new ShardingSphere(logical, dataSource);
     }
 
-    /** Makes a later commit fail. Unless a pool wraps it, a closed logical connection would still run and commit. */
-    static void preventCommitAfterClose(Connection closed) throws SQLException {
-        if (closed instanceof ShardingSphereConnection logical) {
-            var connections = logical.getDatabaseConnectionManager();
-            // The flag turns the commit into a rollback, and the closed connection makes it throw.
-            connections.getConnectionContext().getTransactionContext().setExceptionOccur(true);
-            connections.getRandomConnection().close();
-        }
-    }
-
     ShardWrites writes() {
         return ShardWrites.of(connection.getDatabaseConnectionManager().getConnectionContext());
     }
@@ -69,14 +59,19 @@ final class ShardingSphere {
     JdbcTemplate pin() {
         var writes = writes();
         if (writes.pinned() == null) {
-            var shard = writes.first().orElseGet(this::namedShard);
+            var shard = writes.only().orElseGet(this::namedShard);
             TransactionSynchronizationManager.registerSynchronization(writes);
             writes.pin(shard, jdbcOf(shard));
         }
         return writes.pinned();
     }
 
-    JdbcTemplate jdbcOf(Shard shard) {
+    /** Returns a template for the shard that the transaction has written to, or else for the one that it has named. */
+    JdbcTemplate jdbcOfWrites() {
+        return jdbcOf(writes().only().orElseGet(this::namedShard));
+    }
+
+    private JdbcTemplate jdbcOf(Shard shard) {
         try {
             var physical = connection.getDatabaseConnectionManager()
                     .getConnections(shard.database(), shard.name(), 0, 1, ConnectionMode.MEMORY_STRICTLY);

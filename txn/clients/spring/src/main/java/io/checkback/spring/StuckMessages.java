@@ -94,7 +94,7 @@ final class StuckMessages {
 
     private static Map<String, Object> describe(MessageQueue queue, Failure failure) {
         return Map.of(
-                "key", Objects.requireNonNullElse(failure.message().getProperty(Messages.ORDER_KEY), ""),
+                "key", Objects.requireNonNullElse(failure.message().getProperty("CHECKBACK_ORDER_KEY"), ""),
                 "queue", queue,
                 "offset", failure.message().getQueueOffset(),
                 "attempts", failure.attempts(),

@@ -2,7 +2,7 @@ package io.checkback.spring;
 
 import java.time.Duration;
 
-/** Measures publishes and deliveries. Knows no Micrometer, which may be absent. */
+/** Measures deliveries. Knows no Micrometer, which may be absent. */
 @FunctionalInterface
 interface Timers {
     Timers NONE = (name, duration, tags) -> {};
@@ -21,7 +21,7 @@ interface Timers {
             throw outage;
         } finally {
             var duration = Duration.ofNanos(System.nanoTime() - startNanos);
-            add(name, duration, "group", group, "topic", String.valueOf(topic), "outcome", outcome);
+            add(name, duration, "group", group, "topic", topic, "outcome", outcome);
         }
     }
 }

@@ -1,5 +1,6 @@
 package io.checkback.spring;
 
+import java.util.Map;
 import org.apache.rocketmq.common.message.Message;
 
 /**
@@ -10,8 +11,8 @@ public interface TracePropagation {
     String TRACEPARENT = "traceparent";
     TracePropagation NONE = new TracePropagation() {};
 
-    /** Adds the current context, if there is one, to a message that has none. */
-    default void inject(Message message) {}
+    /** Adds the current context, if there is one, to the properties of a message. */
+    default void inject(Map<String, String> properties) {}
 
     /** Runs the handler in the context of the message, if it has one. */
     default void runInContext(Message message, Runnable handler) {

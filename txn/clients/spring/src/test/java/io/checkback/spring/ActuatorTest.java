@@ -1,7 +1,6 @@
 package io.checkback.spring;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import io.micrometer.core.instrument.binder.MeterBinder;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
@@ -15,9 +14,8 @@ import org.springframework.context.annotation.Configuration;
 import org.springframework.test.annotation.DirtiesContext;
 import org.springframework.transaction.PlatformTransactionManager;
 
-/** What an application reports that has started while its broker is down. */
-@SpringBootTest(classes = ActuatorTest.Application.class,
-        properties = {"checkback.group=orders", "checkback.name-server=127.0.0.1:1"})
+/** What an application with a listener reports if it has started while its broker is down. */
+@SpringBootTest(classes = ActuatorTest.Application.class, properties = "checkback.name-server=127.0.0.1:1")
 @ImportAutoConfiguration(CheckbackAutoConfiguration.class)
 @DirtiesContext
 class ActuatorTest {
@@ -44,10 +42,9 @@ class ActuatorTest {
     }
 
     @Test
-    void failedPublishIsCounted() {
+    void noQueueIsStuck() {
         var registry = new SimpleMeterRegistry();
         context.getBean(MeterBinder.class).bindTo(registry);
-        assertThrows(CheckbackException.class, () -> context.getBean(Checkback.class).publish("PAID", "7"));
-        assertEquals(1, registry.get("checkback.publish").tags("topic", "PAID", "outcome", "failure").timer().count());
+        assertEquals(0.0, registry.get("checkback.consumer.stuck.queues").gauge().value());
     }
 }

@@ -19,8 +19,7 @@ import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.test.annotation.DirtiesContext;
 
 /** Consumers of one group with different tags. The application's listener has the group receipts and all tags of PAID. */
-@SpringBootTest(classes = ActuatorTest.Application.class,
-        properties = {"checkback.group=orders", "checkback.name-server=127.0.0.1:1"})
+@SpringBootTest(classes = ActuatorTest.Application.class, properties = "checkback.name-server=127.0.0.1:1")
 @ImportAutoConfiguration(CheckbackAutoConfiguration.class)
 @DirtiesContext
 class TagsTest {

@@ -9,14 +9,11 @@ import java.lang.annotation.Target;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.context.annotation.Import;
 
-/**
- * Gives a test the bean {@link CheckbackRecorder}, which records for all {@link Checkback} beans. The starter then starts
- * no producer and no {@link InboxListener}.
- */
+/** Gives a test the bean {@link TestOutbox} on the primary DataSource. The starter then starts no {@link InboxListener}. */
 @Documented
 @Inherited
 @Retention(RetentionPolicy.RUNTIME)
 @Target(ElementType.TYPE)
-@Import(CheckbackRecorder.class)
+@Import(TestOutbox.class)
 @ImportAutoConfiguration(CheckbackAutoConfiguration.class)
-public @interface AutoConfigureCheckbackRecorder {}
+public @interface AutoConfigureTestOutbox {}
