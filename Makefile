@@ -47,7 +47,7 @@ all_databases := order-service/mysql,order-service/postgres
 release := cargo build --release --config .config/optimisation.toml
 # Always with the features of the whole workspace, so that no target compiles a dependency that another one has compiled.
 dist := cargo build --profile dist --workspace --features $(all_databases)
-programs := mq txn-checker order-service flash-sale seckill-demo
+programs := mq txn-relay order-service flash-sale seckill-demo
 
 .PHONY: mq
 mq: rust ## Only the broker, optimised: target/release/mq
@@ -57,7 +57,7 @@ mq: rust ## Only the broker, optimised: target/release/mq
 	@echo "The broker is target/release/mq."
 
 .PHONY: build
-build: rust pages-if-possible ## All programs, optimised: target/release/{mq,txn-checker,order-service,flash-sale,seckill-demo}
+build: rust pages-if-possible ## All programs, optimised: target/release/{mq,txn-relay,order-service,flash-sale,seckill-demo}
 	$(call announce_build,all optimised programs,23)
 	$(release) --workspace --features $(all_databases) $(addprefix --bin ,$(programs))
 
@@ -78,7 +78,7 @@ test_packages := $(addprefix --package ,$(sort $(subst /,,$(dir $(basic_tests)))
 demo_build := cargo build $(demo_packages) $(addprefix --bin ,mq order-service flash-sale seckill-demo)
 # All other tests share the full one. Without make, tests build programs with these features: mq-testkit/src/process.rs.
 with_faults := --workspace --features mq-testkit/faults
-with_slow_tests := $(with_faults) --features txn-sdk/slow-tests,txn-checker/slow-tests
+with_slow_tests := $(with_faults) --features txn-sdk/slow-tests,txn-relay/slow-tests
 clippy := cargo clippy $(with_slow_tests) --all-targets -- -D warnings
 
 # Tests keep their stores and databases in memory, if there are 4 GiB of room. On a disk that compilers and image builders write to,
@@ -461,6 +461,8 @@ announce-dist:
 	$(call announce_build,with link-time optimisation,50)
 
 laboratory := $(dist) --bin mq --bin mq-lab && MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench
+laboratory_with_relay := $(dist) --bin mq --bin mq-lab --bin txn-relay && \
+	MQ_BIN=$(CURDIR)/target/dist/mq TXN_RELAY_BIN=$(CURDIR)/target/dist/txn-relay target/dist/mq-lab bench
 
 .PHONY: bench
 bench: ## Throughput and latency of `mq up`
@@ -488,8 +490,8 @@ replay-apache: apache target/java-clients/java-clients.jar ## Public bug reports
 	@MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab replay-apache $(ARGS)
 
 .PHONY: bench-txn
-bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, beside outbox tables and the Java client; ARGS="--only half-messages"; OTHER=/directory has an older mq-lab
-	@$(laboratory) txn --dir target $(if $(OTHER),--other $(OTHER)/mq-lab) $(ARGS)
+bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, beside outbox tables and the Java client; ARGS="--only outbox"; OTHER=/directory has an older mq-lab
+	@$(laboratory_with_relay) txn --dir target $(if $(OTHER),--other $(OTHER)/mq-lab) $(ARGS)
 
 .PHONY: bench-order
 bench-order: postgres ## Transactions in commit order and the ordered consumer on PostgreSQL, with their goals; about 90 s
@@ -497,9 +499,9 @@ bench-order: postgres ## Transactions in commit order and the ordered consumer o
 
 # A missed goal fails the target only after all benchmarks have run.
 .PHONY: bench-peak
-bench-peak: postgres mariadb mysql ## The inbox, its expiry, a group's rate and cold reads, with their goals; OTHER=/directory has an older mq, mq-lab and txn-checker for the ratios
-	@$(dist) --bin mq --bin mq-lab --bin txn-checker
-	@status=0; export TXN_CHECKER_BIN=$(CURDIR)/target/dist/txn-checker; \
+bench-peak: postgres mariadb mysql ## The inbox, its expiry, a group's rate and cold reads, with their goals; OTHER=/directory has an older mq, mq-lab and txn-relay (or txn-checker) for the ratios
+	@$(dist) --bin mq --bin mq-lab --bin txn-relay
+	@status=0; export TXN_RELAY_BIN=$(CURDIR)/target/dist/txn-relay; \
 	bench() { MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench "$$@" --dir target || status=1; }; \
 	bench inbox $(if $(OTHER),--other $(OTHER)/mq-lab); \
 	bench expiry $(if $(OTHER),--other $(OTHER)); \
@@ -510,9 +512,8 @@ bench-peak: postgres mariadb mysql ## The inbox, its expiry, a group's rate and 
 	exit $$status
 
 .PHONY: bench-languages
-bench-languages: apache postgres $(bench_spring_jar) ## A Spring service with our starter and checker beside the official producer on Apache, with its goals
-	@$(dist) --bin mq --bin mq-lab --bin txn-checker
-	@MQ_BIN=$(CURDIR)/target/dist/mq TXN_CHECKER_BIN=$(CURDIR)/target/dist/txn-checker target/dist/mq-lab bench languages --dir target $(ARGS)
+bench-languages: apache postgres $(bench_spring_jar) target/contract-python/venv/installed ## A Python service, a Spring service and the relay, with their goals; ARGS="--only spring --no-apache"; OTHER=/directory has an older build
+	@$(laboratory_with_relay) languages --dir target $(if $(OTHER),--other $(OTHER)) $(ARGS)
 
 .PHONY: clients
 clients: $(client_programs) ## The programs that run official clients and mqadmin against our broker

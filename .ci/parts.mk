@@ -17,7 +17,7 @@ grpc_clients_tests := mq-lab/grpc_clients::
 # `make test-grpc-clients` leaves these out.
 names_tests := $(addprefix mq-lab/,grpc_clients::names:: names::)
 
-languages_tests := txn-checker/languages::
+languages_tests := txn-relay/languages::
 
 apache_tests := $(addprefix mq-lab/,apache:: replication:: replay::half_message_that_no_replica) \
 	mq-console/apache:: txn-sdk/apache:: order-service/workflows::.*apache
@@ -28,9 +28,9 @@ monitoring_tests := mq-lab/monitoring::prometheus
 
 images_tests := seckill-demo/images::
 
-databases_tests := txn-sdk/checker_servers:: \
+databases_tests := txn-sdk/mysql_servers:: \
 	$(addprefix txn-sdk/,.*::mariadb:: .*::mysql:: .*::postgres:: .*::on_sea_orm:: connection_reuse:: markers::strict standbys::) \
-	txn-sdk/poolers:: txn-checker/languages::database_faults::.*::rust \
+	txn-sdk/poolers:: txn-relay/languages::database_faults::.*::rust \
 	$(addprefix order-service/,.*_on_mariadb .*_on_mysql .*_on_postgres .*_on_every_database databases:: disconnects:: startup::) \
 	$(addprefix order-service/,feeds::.*::mariadb feeds::.*::mysql feeds::.*::postgres) \
 	$(addprefix order-service/,callbacks::callbacks_at_the_same_time stock::a_hundred_buyers)
@@ -56,8 +56,7 @@ long_life_tests := mq-broker/long_life::
 
 # Further combinations of a case with a framework, a database or a client. Only LONG=1 runs them.
 long_tests := \
-	$(addprefix txn-checker/languages::.*::,spring_3_(jdbc|mybatis|jooq)_on spring_(jpa|mybatis|jooq)_on_mysql go_gorm_prepared_on_mysql) \
-	txn-checker/languages::crashes::rows_match_messages_when_checkers.*_on_mysql \
+	$(addprefix txn-relay/languages::.*::,spring_3_(jdbc|mybatis|jooq)_on spring_(jpa|mybatis|jooq)_on_mysql go_gorm_prepared_on_mysql) \
 	mq-lab/grpc_clients::operations_guide::the_(go|python|node)_client
 skipped_tests := $(if $(LONG),,$(long_tests))
 
@@ -80,7 +79,7 @@ non_basic_tests := $(strip $(part_tests) $(slow_tests) txn-sdk/examples:: $(addp
 	mq-server/up::broker_advertises_its_routable)
 
 # The tests of other languages exist only with the feature `slow-tests`.
-all_patterns := $(filter-out txn-checker/languages::%, \
+all_patterns := $(filter-out txn-relay/languages::%, \
 	$(basic_tests) $(non_basic_tests) $(long_tests) $(cluster_tests) $(long_life_tests) $(smoke_tests))
 
 # $(call filterset,PATTERNS): the same tests in the language of nextest.
@@ -92,4 +91,4 @@ rest_filter := not $(call filterset,$(part_tests) $(if $(LONG),,$(cluster_tests)
 
 # `make check` leaves out the crates whose tests start other programs.
 check_filter := $(gate_filter) \
-	$(foreach crate,mq-console mq-lab mq-server txn-sdk order-service flash-sale seckill-demo shop-lab,and not package(=$(crate)))
+	$(foreach crate,mq-console mq-lab mq-server txn-sdk txn-relay order-service flash-sale seckill-demo shop-lab,and not package(=$(crate)))

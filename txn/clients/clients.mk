@@ -10,5 +10,5 @@ contract-services: contract-drivers $(languages:%=target/contract-%/example)
 
 .PHONY: test-languages
 test-languages: with_faults := $(with_slow_tests)
-test-languages: databases pgpool nginx apache contract-services $(addprefix test-library-,$(languages)) test-build ## The libraries for Spring, Go and Python: their own tests, and the table of cases in every framework and in Rust
+test-languages: databases pgpool nginx apache contract-services target/contract-node/installed $(addprefix test-library-,$(languages)) test-build ## The libraries for Spring, Go and Python: their own tests, the table of cases in every framework and in Rust, and the Node example
 	$(call run_part,$(call filterset,$(languages_tests)) and not $(call filterset,$(skipped_tests)),,$(with_faults))

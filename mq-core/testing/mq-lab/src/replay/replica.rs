@@ -17,7 +17,7 @@ use mq_testkit::cluster::{TestNameServer, create_topics};
 use mq_testkit::process::workspace;
 use sqlx::SqlitePool;
 use tokio::runtime::Runtime;
-use txn_sdk::{CommitError, Message, OutboxOptions, Transaction, TxnError, TxnProducer, TxnProducerBuilder};
+use txn_sdk::{CommitError, Message, Transaction, TxnError, TxnProducer, TxnProducerBuilder};
 
 use super::harness::{CHECK_INTERVAL, QUIET_PERIOD, TIMEOUT, wait_for};
 use super::{BrokerSettingsPreset, IssueReplayResult, ReplayHarness, ScenarioOutcome};
@@ -103,8 +103,7 @@ fn our_sdk(harness: &ReplayHarness, runtime: &Runtime, namesrv: &str, directory:
         let result = (*status, sqlx::query("SELECT number FROM orders").fetch_all(&pool).await?.len());
         plain.shutdown().await;
 
-        let outbox = OutboxOptions::default();
-        let producer = builder(namesrv, topic, "replay-sdk-outbox", pool).outbox(outbox).build().await?;
+        let producer = builder(namesrv, topic, "replay-sdk-outbox", pool).outbox().build().await?;
         let paid = begin_order(&producer, message(topic, "paid"), 2).await?.commit().await;
         begin_order(&producer, message(topic, "unpaid"), 3).await?.rollback().await;
         Ok((result, paid, producer))

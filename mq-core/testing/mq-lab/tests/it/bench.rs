@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use mq_testkit::process::mq_binary;
+use mq_testkit::process::{mq_binary, workspace_binary};
 
 /// The laboratory's brokers have log files of 1 GiB, which take seconds to reserve in memory.
 const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
@@ -17,6 +17,7 @@ fn run_bench(line: &str, more_arguments: &[&str]) -> String {
         .arg("--dir")
         .arg(directory.path())
         .env("MQ_BIN", mq_binary().expect("mq builds").as_os_str())
+        .env("TXN_RELAY_BIN", workspace_binary("txn-relay").expect("txn-relay builds"))
         .stderr(Stdio::inherit())
         .output()
         .expect("it starts");
@@ -54,6 +55,18 @@ fn group_rate_is_measured_against_its_goals() {
 fn commit_order_is_measured_against_its_goals() {
     let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --warmup 0 --workers 4", &[]);
     assert_eq!(table.matches("at least").count(), 3, "{table}");
+}
+
+#[test]
+fn outbox_is_judged_beside_a_polled_one() {
+    let table = run_bench("txn --only outbox --runs 1 --seconds 2 --warmup 0 --workers 4", &[]);
+    assert_eq!(table.matches(" met").count(), 3, "{table}");
+}
+
+#[test]
+fn relay_is_measured_against_its_goals() {
+    let table = run_bench("languages --only relay --runs 1 --seconds 1 --backlog 500 --dead-rows 1000", &[]);
+    assert_eq!(table.matches(" met").count(), 2, "{table}");
 }
 
 #[test]

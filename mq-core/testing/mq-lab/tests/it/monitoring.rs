@@ -1,4 +1,4 @@
-//! The dashboard and the alerts of `docker/monitoring`, with a real Prometheus that scrapes a real replica group.
+//! The dashboard and the alerts of `docker/monitoring`, with a real Prometheus that scrapes a real replica group and a relay.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -10,7 +10,9 @@ use mq_lab::group::{GroupNodeId, GroupOptions, ReplicaGroup, SMALL_FILES};
 use mq_test_support::{eventually_blocking, matching, workspace};
 use mq_testkit::child::LoggedChild;
 use mq_testkit::process::{START_TIMEOUT, free_ports, mq_binary};
+use mq_testkit::relay::RelayProcess;
 use serde_json::{Value, json};
+use sqlx::SqlitePool;
 
 const ALERTS: &str = include_str!("../../../../../docker/monitoring/alerts.yaml");
 const ALERT_TESTS: &str = include_str!("../../../../../docker/monitoring/alerts_test.yaml");
@@ -33,14 +35,17 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn scraping(group: &ReplicaGroup) -> Result<Self> {
+    fn scraping(group: &ReplicaGroup, relay: &RelayProcess) -> Result<Self> {
         let [port] = free_ports()?;
         let address = format!("127.0.0.1:{port}");
         let targets = group.nodes().into_iter().map(|node| group.metrics_address(node)).collect::<Result<Vec<_>>>()?;
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
             "rule_files": [workspace().join("docker/monitoring/alerts.yaml")],
-            "scrape_configs": [{"job_name": "mq", "static_configs": [{"targets": targets}]}],
+            "scrape_configs": [
+                {"job_name": "mq", "static_configs": [{"targets": targets}]},
+                {"job_name": "relay", "static_configs": [{"targets": [relay.listen.to_string()]}]},
+            ],
         });
         let directory = group.directory.path();
         std::fs::write(directory.join("prometheus.yml"), config.to_string())?;
@@ -79,22 +84,17 @@ fn panel_queries() -> Vec<String> {
 
 fn metrics_in_alerts() -> BTreeSet<&'static str> {
     let words = ALERTS.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
-    words.filter(|word| word.starts_with("checkback_") || word.starts_with("rocketmq_")).collect()
+    let prefixes = ["checkback_", "rocketmq_", "outbox_", "txn_"];
+    words.filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix))).collect()
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn send_half_without_checker(name_server: &str) -> Result<()> {
-    use mq_client::{Message, Producer, property};
-
-    let half = Message::new("orders", "paid")
-        .property(property::TRANSACTION_PREPARED, "true")
-        .property(property::PRODUCER_GROUP, "unchecked")
-        .property(property::CHECKER_GROUP, "unchecked")
-        .property(property::SDK_TRANSACTION, "01940000-0000-7000-8000-000000000000")
-        .property(property::SDK_DATABASE, "0".repeat(32));
-    let producer = Producer::builder(name_server).build().await?;
-    producer.send(half).await?;
-    producer.close().await;
+async fn insert_row(database: &str, group: &str, properties: &str) -> Result<()> {
+    const INSERT: &str =
+        "INSERT INTO checkback_outbox (producer_group, topic, body, properties) VALUES (?, 'orders', 'paid', ?)";
+    let pool = SqlitePool::connect(database).await?;
+    sqlx::query(INSERT).bind(group).bind(properties).execute(&pool).await?;
+    pool.close().await;
     Ok(())
 }
 
@@ -124,19 +124,29 @@ fn prometheus_has_data_for_every_panel_and_alerts_only_after_a_fault() -> Result
         let arguments: Vec<&str> = line.split(' ').collect();
         group.retry("the load runs", || run(mq_binary()?, &arguments))?;
     }
+    let database = format!("sqlite://{}?mode=rwc", group.directory.path().join("shop.db").display());
+    let arguments = ["--database", &database, "--nameserver", &name_server, "--create-tables"];
+    let mut relay = RelayProcess::new(group.directory.path(), &arguments)?;
+    relay.start()?;
+    insert_row(&database, "default", "{}")?;
 
-    let prometheus = Prometheus::scraping(&group)?;
+    let prometheus = Prometheus::scraping(&group, &relay)?;
+    prometheus.wait_for_data("outbox_relayed_total == 1");
     prometheus.wait_for_data("sum(checkback_ready) == 6");
     prometheus.wait_for_data(r#"count(checkback_in_sync_replicas{broker_role="master"}) == 1"#);
     panel_queries().iter().for_each(|query| prometheus.wait_for_data(query));
     // The rules have been evaluated several times on the samples of all servers by now.
     prometheus.wait_for_data("count(count_over_time(checkback_ready[1m]) >= 5) == 6");
     prometheus.wait_for(ACTIVE_ALERTS, <[Value]>::is_empty);
-
-    // One metric has a series only while a group lacks its checker.
-    group.retry("a half message is stored", || send_half_without_checker(&name_server))?;
-    prometheus.wait_for_data(r#"ALERTS{alertname="CheckbackNoChecker"}"#);
     metrics_in_alerts().into_iter().for_each(|name| prometheus.wait_for_data(name));
+
+    // The column `tag` owns this property.
+    insert_row(&database, "default", r#"{"TAGS": "paid"}"#)?;
+    prometheus.wait_for_data(r#"ALERTS{alertname="CheckbackOutboxRejectedRows", group="default"}"#);
+    insert_row(&database, "misspelt", "{}")?;
+    prometheus.wait_for_data(r#"ALERTS{alertname="CheckbackNoRelay", group="misspelt"}"#);
+    relay.kill()?;
+    prometheus.wait_for_data(r#"ALERTS{alertname="CheckbackNoRelay", group=""}"#);
 
     let slave = (group.in_sync()? + 1) % 3;
     group.kill(GroupNodeId::Replica(slave))?;

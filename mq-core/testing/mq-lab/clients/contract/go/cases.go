@@ -18,11 +18,7 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 )
 
-var (
-	errBusiness = errors.New("the business logic failed")
-	// Only the broker rejects this message, so its marker is written.
-	rejectedMessage = checkback.Message{Topic: "no such topic!", Body: []byte("rejected")}
-)
+var errBusiness = errors.New("the business logic failed")
 
 type command struct {
 	ctx       context.Context
@@ -57,12 +53,12 @@ func (c command) run() error {
 		return c.db.publishWithoutTransaction(c)
 	case "hook":
 		return c.db.pool.(gormSession).runHookCase(c)
+	case "ent":
+		return c.orderWithEnt()
+	case "go-zero":
+		return c.orderWithGoZero()
 	}
-	name := c.option("database")
-	if c.name == "other-database" {
-		name = c.key
-	}
-	if name != "" {
+	if name := c.option("database"); name != "" {
 		var err error
 		if c.db, err = openNamed(name); err != nil {
 			return err
@@ -80,30 +76,18 @@ func (c command) runBody(tx transaction) error {
 	switch c.name {
 	case "twice":
 		return errors.Join(c.part("1").order(tx), c.part("2").order(tx))
-	case "stop-after-marker":
-		c.ctx = context.WithValue(c.ctx, stopBeforeSend{}, c.key)
-		return c.order(tx)
 	case "first-commit":
 		return errors.Join(c.publish(tx, message(c.key)), c.insert(tx))
 	case "first-exception":
 		return errors.Join(c.publish(tx, message(c.key)), c.insert(tx), errBusiness)
-	case "first-send-fails":
-		_ = c.publish(tx, rejectedMessage)
-		return c.insert(tx)
 	case "savepoint":
 		return c.transact(tx, true, c.order)
 	case "nested":
 		return c.nested(tx)
 	case "nested-rollback":
 		return errors.Join(tx.transact(c.ctx, c.order), errBusiness)
-	case "send-fails":
-		err := c.insert(tx)
-		_ = c.publish(tx, rejectedMessage)
-		return err
-	case "nested-send-fails":
-		err := c.insert(tx)
-		_ = tx.transact(c.ctx, func(nested transaction) error { return c.publish(nested, rejectedMessage) })
-		return err
+	case "publish-fails":
+		return errors.Join(c.insert(tx), c.publish(tx, checkback.Message{Topic: "no such topic!", Body: []byte(c.key)}))
 	case "read-first":
 		if _, err := tx.queryInt(c.ctx, "SELECT count(*) FROM orders"); err != nil {
 			return err
@@ -118,8 +102,8 @@ func (c command) runBody(tx transaction) error {
 		return err
 	}
 	switch c.name {
-	case "commit", "other-database", "stop-after-commit":
-	case "stop-after-half", "stop-before-commit":
+	case "commit", "stop-after-commit":
+	case "stop-before-commit":
 		stop(c.key)
 	case "exception":
 		return errBusiness
@@ -151,6 +135,11 @@ func (c command) orderWithOptions(tx transaction) error {
 	if err := errors.Join(c.insert(tx), c.publish(tx, event)); err != nil {
 		return err
 	}
+	return c.end()
+}
+
+// end obeys the option `end`. Its error makes the caller roll back.
+func (c command) end() error {
 	switch c.option("end") {
 	case "stop":
 		stop(c.key)
@@ -203,17 +192,15 @@ type fatalLogger struct{ *log.Logger }
 func (fatalLogger) Helper() {}
 
 func (c command) record() (string, error) {
-	publisher, recorder := checkbacktest.NewPublisher(fatalLogger{log.Default()}, c.db.sqlDB, c.db.dialect)
-	c.publisher = publisher
 	err := errors.Join(c.db.transact(c.ctx, c.nested), c.transact(c.db, true, c.part("4").order))
 	var bodies []string
-	for _, published := range recorder.Published() {
+	for _, published := range checkbacktest.Published(fatalLogger{log.Default()}, c.db.sqlDB) {
 		bodies = append(bodies, string(published.Body))
 	}
 	return "published " + strings.Join(bodies, ","), err
 }
 
-// mistake is a connection that the library cannot protect.
+// mistake is a publish that the library rejects, because it has no transaction.
 type mistake struct {
 	// attempt returns the error of the publish.
 	attempt func(command) error
@@ -224,7 +211,7 @@ type mistake struct {
 func (c command) misuse() (string, error) {
 	mistakes := []mistake{{c.db.publishWithoutTransaction, "begin one and pass it", command.commitOrder}}
 	if db, ok := c.db.pool.(gormSession); ok {
-		mistakes = append(mistakes, db.mistakes()...)
+		mistakes = append(mistakes, db.hookWithoutTransaction())
 	}
 	for index, row := range mistakes {
 		if err := row.attempt(c.part("bad")); err == nil || !strings.Contains(err.Error(), row.advice) {

@@ -8,54 +8,30 @@ import (
 
 	"checkback.example/checkback/checkbackgorm"
 	"gorm.io/gorm"
-	"gorm.io/gorm/clause"
 	"gorm.io/plugin/dbresolver"
 )
 
-// savedOrder needs the column `amount`, which the test adds.
-type savedOrder struct {
-	OrderKey string `gorm:"primaryKey"`
-	Amount   int
-	command  *command
+type hookedOrder struct {
+	OrderKey string
+	command  command
 }
 
-func (*savedOrder) TableName() string { return "orders" }
+func (*hookedOrder) TableName() string { return "orders" }
 
-func (o *savedOrder) BeforeSave(tx *gorm.DB) error  { return o.publish(tx, "before") }
-func (o *savedOrder) AfterSave(tx *gorm.DB) error   { return o.publish(tx, "after") }
-func (o *savedOrder) AfterDelete(tx *gorm.DB) error { return o.publish(tx, "after") }
-
-func (o *savedOrder) publish(tx *gorm.DB, when string) error {
-	c := o.command
-	if when != cmp.Or(c.option("when"), "after") {
-		return nil
-	}
-	if c.option("context") == "own" {
-		tx = tx.WithContext(c.ctx)
-	}
-	return checkbackgorm.Publish(c.publisher, tx, message(c.key))
+func (o *hookedOrder) BeforeCreate(tx *gorm.DB) error {
+	return checkbackgorm.Publish(o.command.publisher, tx, message(o.OrderKey))
 }
+
+func (c command) createWithHook(db *gorm.DB) error { return db.Create(&hookedOrder{c.key, c}).Error }
 
 func (s gormSession) runHookCase(c command) error {
-	order := &savedOrder{OrderKey: c.key, command: &c}
 	switch c.arguments[0] {
-	case "save":
-		return s.db.Save(order).Error
-	case "save-invalid":
-		order.Amount = -1
-		return s.db.Save(order).Error
-	case "save-in-transaction":
-		return s.db.Transaction(func(tx *gorm.DB) error { return tx.Save(order).Error })
-	case "update-stale":
-		return s.db.Model(order).Where("amount = 7").Update("amount", 8).Error
-	case "save-stale":
-		return s.db.Select("*").Where("amount = 7").Save(order).Error
-	case "update-all":
-		return s.db.Select("*").Updates(order).Error
-	case "delete":
-		return s.db.Delete(order).Error
-	case "create-if-new":
-		return s.db.Clauses(clause.OnConflict{DoNothing: true}).Create(order).Error
+	case "create":
+		return c.createWithHook(s.db)
+	case "create-dry-run":
+		return c.createWithHook(s.db.Session(&gorm.Session{DryRun: true}))
+	case "create-in-transaction":
+		return s.db.Transaction(func(tx *gorm.DB) error { return cmp.Or(c.createWithHook(tx), c.end()) })
 	case "create-resolved":
 		// The default database is another one, and dbresolver sends orders to that of --database.
 		other, err := openNamed(c.option("default"))
@@ -66,7 +42,17 @@ func (s gormSession) runHookCase(c command) error {
 		if err := db.Use(dbresolver.Register(dbresolver.Config{Sources: []gorm.Dialector{s.db.Dialector}}, "orders")); err != nil {
 			return err
 		}
-		return db.Create(order).Error
+		return c.createWithHook(db)
 	}
 	return fmt.Errorf("unknown case %q", c.arguments[0])
+}
+
+func (s gormSession) hookWithoutTransaction() mistake {
+	return mistake{
+		attempt: func(c command) error {
+			return c.createWithHook(s.db.Session(&gorm.Session{SkipDefaultTransaction: true}))
+		},
+		advice: "without SkipDefaultTransaction",
+		follow: func(c command) error { return c.createWithHook(s.db) },
+	}
 }

@@ -1,4 +1,4 @@
-// The Go driver of txn-checker's crash table. It reads lines `COMMAND KEY ARGUMENT...`, runs each in its own goroutine,
+// The Go driver of txn-relay's crash table. It reads lines `COMMAND KEY ARGUMENT...`, runs each in its own goroutine,
 // and prints `KEY done`, `KEY error ...` or `KEY stopped`.
 package main
 
@@ -13,13 +13,12 @@ import (
 	"sync"
 
 	"checkback.example/checkback"
-	"google.golang.org/grpc"
 )
 
 var (
 	databaseURL   = flag.String("database", "", "the database's URL")
 	brokerAddress = flag.String("broker", "", "the broker's addresses")
-	group         = flag.String("group", "", "the checker's group")
+	group         = flag.String("group", "", "the relay's group")
 	topic         = flag.String("topic", "", "the topic of all messages")
 	variant       = flag.String("variant", "sql", "sql, pgx, gorm or gorm-prepared")
 	_             = flag.String("nameserver", "", "not used")
@@ -34,8 +33,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	broker := checkback.Broker{Address: *brokerAddress, DialOptions: []grpc.DialOption{grpc.WithUnaryInterceptor(interceptSend)}}
-	publisher, err := checkback.NewPublisher(checkback.PublisherConfig{Broker: broker, Dialect: db.dialect, Group: *group})
+	publisher, err := checkback.NewPublisher(checkback.PublisherConfig{Dialect: db.dialect, Group: *group})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -81,18 +79,4 @@ func stop(key string) {
 	resume, _ := resumes.LoadOrStore(key, make(chan struct{}))
 	fmt.Println(key, "stopped")
 	<-resume.(chan struct{})
-}
-
-// stopBeforeSend marks the context of a send that stops between the marker and the half message. Its value is the key.
-type stopBeforeSend struct{}
-
-func interceptSend(
-	ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption,
-) error {
-	if key, ok := ctx.Value(stopBeforeSend{}).(string); ok {
-		stop(key)
-		// The stop may have outlasted the send's timeout.
-		ctx = context.WithoutCancel(ctx)
-	}
-	return invoke(ctx, method, request, reply, conn, options...)
 }

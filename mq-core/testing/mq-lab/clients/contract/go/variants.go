@@ -45,7 +45,7 @@ type transaction interface {
 
 type database struct {
 	pool
-	// sqlDB serves goose and the recorder in every variant.
+	// sqlDB serves goose, ent, go-zero and checkbacktest in every variant.
 	sqlDB   *sql.DB
 	dialect checkback.Dialect
 }
@@ -105,8 +105,8 @@ func (p sqlPool) transact(ctx context.Context, body func(transaction) error) err
 	return tx.Commit()
 }
 
-func (sqlPool) publishWithoutTransaction(c command) error {
-	return c.publisher.Publish(c.ctx, nil, message(c.key))
+func (p sqlPool) publishWithoutTransaction(c command) error {
+	return c.publisher.Publish(c.ctx, p.db, message(c.key))
 }
 
 func (p sqlPool) consume(c command) error {
@@ -131,12 +131,15 @@ func (t sqlTransaction) transact(ctx context.Context, body func(transaction) err
 	return t.exec(ctx, "RELEASE SAVEPOINT nested")
 }
 
-func (t sqlTransaction) insert(ctx context.Context, table, key string) error {
-	placeholder := "?"
-	if t.dialect == checkback.PostgreSQL {
-		placeholder = "$1"
+func insertKey(dialect checkback.Dialect, table string) string {
+	if dialect == checkback.PostgreSQL {
+		return "INSERT INTO " + table + " (order_key) VALUES ($1)"
 	}
-	_, err := t.tx.ExecContext(ctx, "INSERT INTO "+table+" (order_key) VALUES ("+placeholder+")", key)
+	return "INSERT INTO " + table + " (order_key) VALUES (?)"
+}
+
+func (t sqlTransaction) insert(ctx context.Context, table, key string) error {
+	_, err := t.tx.ExecContext(ctx, insertKey(t.dialect, table), key)
 	return err
 }
 

@@ -6,6 +6,7 @@ from functools import partial
 
 from checkback import AsyncConsumer, AsyncInbox, AsyncPublisher, Consumer, Inbox, Publisher
 from checkback._coroutines import resolve, run_sync
+from checkback.testing import apublished, published
 from protocol import obey_test_property
 
 # A failed message comes again within a test's patience, and the outage test needs renewals.
@@ -15,7 +16,8 @@ PSYCOPG_OPTIONS = {"sslmode": "disable"} | ({"prepare_threshold": None} if "DRIV
 
 @asynccontextmanager
 async def enter(block):
-    if hasattr(block, "__aenter__"):
+    # The proxy of a tracing agent has the methods of both kinds of block.
+    if hasattr(block.__class__, "__aenter__"):
         async with block as value:
             yield value
     else:
@@ -54,6 +56,6 @@ class Database:
         handlers = {topic: lambda *arguments: run_sync(add_effect(*arguments))}
         return Consumer(inbox, handlers, **options)
 
-    async def published(self, recorder):
+    async def published(self):
         async with enter(self.begin()) as connection:
-            return await resolve((recorder.apublished if self.is_async else recorder.published)(connection))
+            return await resolve((apublished if self.is_async else published)(connection))

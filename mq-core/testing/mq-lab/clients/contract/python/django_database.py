@@ -7,12 +7,13 @@ import sys
 import tempfile
 import threading
 from concurrent.futures import Future
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import checkback.django
 import django
+from checkback import Publisher
 from checkback._coroutines import run_sync
 from database import Database
 from django.apps import apps
@@ -69,7 +70,7 @@ class AppPublisher:
     def publish(self, connection, *arguments, **options):
         if connection is django.db.connection:
             return checkback.django.publish(*arguments, **options)
-        return checkback.django._publisher().publish(connection, *arguments, **options)
+        return Publisher(os.environ["SHOP_GROUP"]).publish(connection, *arguments, **options)
 
 
 class DjangoDatabase(Database):
@@ -111,18 +112,16 @@ class DjangoDatabase(Database):
     def roll_back(self, connection):
         connection.set_rollback(True)
 
-    def wrong_arguments(self):
-        return [
-            (lambda connection: connection.cursor(), "pass a connection"),
-            (lambda connection: nullcontext(connection.connection), "pass `django.db.connections['default']`"),
-        ]
+    def wrong_argument(self, connection):
+        return connection.cursor()
 
     async def consume(self, group, topic, shards, **options):
         return ConsumerProcess(group, **options)
 
-    async def published(self, recorder):
-        with self.autocommit():
-            return recorder.published()
+    def run_tests(self):
+        with start_module("django test shop", {}, stdin=subprocess.DEVNULL) as tests:
+            output = tests.stdout.read()
+        assert tests.returncode == 0 and "Found 2 test(s)" in output, output
 
     def migrate(self, directory):
         with self.autocommit():

@@ -1,21 +1,20 @@
-"""Runs the checker's table of cases with the Python package. It reads `COMMAND KEY [WORD...]` lines from stdin."""
+"""Runs the relay's table of cases with the Python package. It reads `COMMAND KEY [WORD...]` lines from stdin."""
 
 import argparse
 import asyncio
 import os
+import re
 import threading
-from contextlib import nullcontext, suppress
-from contextvars import ContextVar
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cache
 from pkgutil import resolve_name
+from unittest import TestCase
 from urllib.parse import urlsplit
 
-from checkback import AsyncPublisher, Publisher, SendError
+from checkback import AsyncPublisher, Publisher
 from checkback._coroutines import resolve, run_sync
-from checkback._publisher import BasePublisher
-from checkback.testing import record
 from database import INVISIBLE_S, Database, enter
 from opentelemetry import context, propagate
 from protocol import PlannedError, read_commands, report, report_deliveries, stop
@@ -24,6 +23,8 @@ from protocol import PlannedError, read_commands, report, report_deliveries, sto
 VARIANTS = {
     "psycopg": "psycopg_database:PsycopgDatabase",
     "psycopg-async": "psycopg_database:AsyncPsycopgDatabase",
+    "psycopg-traced": "traced_database:PsycopgDatabase",
+    "psycopg-async-traced": "traced_database:AsyncPsycopgDatabase",
     "sqlalchemy": "sqlalchemy_database:SqlAlchemyDatabase",
     "sqlalchemy-async": "sqlalchemy_database:AsyncSqlAlchemyDatabase",
     "django": "django_database:DjangoDatabase",
@@ -31,7 +32,6 @@ VARIANTS = {
 }
 INVALID_TOPIC = "no such topic!"
 
-current_case = ContextVar("case")
 consumers = []
 
 
@@ -57,7 +57,6 @@ class Case:
         return open_database(self.flags.variant, urlsplit(self.flags.database)._replace(path=name).geturl())
 
     async def run(self):
-        current_case.set(self)
         try:
             report(self.key, await self.dispatch() or "done")
         except (Exception, SystemExit) as error:
@@ -83,10 +82,6 @@ class Case:
             case "no-transaction":
                 async with enter(database.autocommit()) as connection:
                     await self.publish(connection, self.key)
-            case "other-database":
-                other = self.database_named(self.key)
-                async with enter(other.begin()) as connection:
-                    await replace(self, database=other).order(connection, self.key)
             case "publish" if "database" in self.options:
                 words = [word for word in self.words if not word.startswith("database=")]
                 await replace(self, database=self.database_named(self.options["database"]), words=words).dispatch()
@@ -94,20 +89,22 @@ class Case:
                 await resolve_name(f"framework_cases:{self.key}")(self, self.database_named(*self.words))
             case "migrate":
                 database.migrate(*self.words)
+            case "django-test":
+                database.run_tests()
             case "gunicorn" | "celery":
                 database.run_forking_server(self.command, self.key)
             case "record":
                 return await self.record()
             case "misuse":
-                return await self.misuse()
+                await self.misuse()
             case "book":
                 with suppress(PlannedError):
                     await database.transaction(self.book)
-            case command if command.startswith("first-"):
+            case "first-commit" | "first-exception":
                 async with enter(database.begin_lazily()) as connection:
-                    await self.publish_first(connection)
+                    await self.publish(connection, self.key)
                     await database.insert_order(connection, self.key)
-                    if command.endswith("-exception"):
+                    if self.command == "first-exception":
                         raise PlannedError("after the row")
             case _:
                 await database.transaction(self.run_statements)
@@ -117,7 +114,7 @@ class Case:
         database = self.database
         key = self.key
         match self.command:
-            case "commit" | "stop-after-marker" | "stop-after-half" | "stop-before-commit" | "stop-after-commit":
+            case "commit" | "stop-before-commit" | "stop-after-commit":
                 await self.order(connection, key)
                 await self.stop_in("stop-before-commit")
             case "publish":
@@ -151,30 +148,9 @@ class Case:
             case "nested-rollback":
                 await self.in_savepoint(connection, self.order, key)
                 raise PlannedError("after the savepoint")
-            case "send-fails":
+            case "publish-fails":
                 await database.insert_order(connection, key)
-                with suppress(SendError):
-                    await self.publish(connection, key, INVALID_TOPIC)
-            case "nested-send-fails":
-                await database.insert_order(connection, key)
-                with suppress(Exception):
-                    await self.in_savepoint(connection, self.publish, key, INVALID_TOPIC)
-            case _:
-                raise ValueError(f"unknown command {self.command}")
-
-    async def publish_first(self, connection):
-        match self.command:
-            case "first-commit" | "first-exception":
-                await self.publish(connection, self.key)
-            case "first-send-fails":
-                with suppress(Exception):
-                    await self.publish(connection, self.key, INVALID_TOPIC)
-            case "first-psycopg-caught":
-                with suppress(Exception):
-                    await self.publish(connection.connection, self.key)
-            case "first-psycopg-block-exception":
-                with connection.connection.transaction():
-                    await self.publish(connection.connection, self.key)
+                await self.publish(connection, key, INVALID_TOPIC)
             case _:
                 raise ValueError(f"unknown command {self.command}")
 
@@ -189,50 +165,26 @@ class Case:
             raise PlannedError("after publish")
 
     async def record(self):
-        publisher = self.database.publisher(self.flags.group)
-        # Django has only the app's publisher.
-        with record(publisher if isinstance(publisher, BasePublisher) else None) as recorder:
-            await replace(self, publisher=publisher, command="nested").dispatch()
-            with suppress(PlannedError):
-                await replace(self, publisher=publisher, command="exception", key=f"{self.key}-4").dispatch()
-            return "published " + ",".join(message.body.decode() for message in await self.database.published(recorder))
+        await replace(self, command="nested").dispatch()
+        with suppress(PlannedError):
+            await replace(self, command="exception", key=f"{self.key}-4").dispatch()
+        return "published " + ",".join(message.body.decode() for message in await self.database.published())
 
     async def misuse(self):
+        """Commits after each rejection, so that a message that was inserted all the same would show."""
         database = self.database
         wrong_type, right_type = (Publisher, AsyncPublisher) if database.is_async else (AsyncPublisher, Publisher)
-        with_wrong_publisher = replace(self, publisher=wrong_type(self.flags.group))
         async with enter(database.autocommit()) as connection:
-            rejections = [(await self.rejection(connection), database.autocommit_advice)]
-        rejections.append(
-            (await with_wrong_publisher.commit_after_rejection(nullcontext), f"use {right_type.__name__}")
-        )
-        for open_argument, advice in database.wrong_arguments():
-            rejections.append((await self.commit_after_rejection(open_argument), advice))
-        # Each advice leads to the variant's usual transaction.
-        for number, (error, advice) in enumerate(rejections, 1):
-            assert advice in error, f"expected {advice!r} in {error!r}"
-            await replace(self, command="commit", key=f"{self.key}-{number}").dispatch()
-        return f"followed {len(rejections)}"
+            await self.assert_rejected(connection, database.autocommit_advice)
+        async with enter(database.begin()) as connection:
+            with_wrong_publisher = replace(self, publisher=wrong_type(self.flags.group))
+            await with_wrong_publisher.assert_rejected(connection, f"use {right_type.__name__}")
+            await self.assert_rejected(database.wrong_argument(connection), "pass a connection")
+            await self.order(connection, self.key)
 
-    async def commit_after_rejection(self, open_argument):
-        errors = []
-
-        async def statements(connection):
-            await self.database.insert_order(connection, f"{self.key}-bad")
-            with suppress(Exception):
-                async with enter(open_argument(connection)) as argument:
-                    errors.append(await self.rejection(argument))
-
-        with suppress(Exception):
-            await self.database.transaction(statements)
-        return errors[0]
-
-    async def rejection(self, argument):
-        try:
+    async def assert_rejected(self, argument, advice):
+        with TestCase().assertRaisesRegex(Exception, re.escape(advice)):
             await self.publish(argument, f"{self.key}-bad")
-        except Exception as error:
-            return str(error)
-        return "no error"
 
     async def book(self, connection):
         method, end, *entries = self.words
@@ -270,17 +222,6 @@ class Case:
             await stop(self.key, self.database.is_async)
 
 
-def add_stops_around_the_send():
-    send = BasePublisher._send_half
-
-    async def send_with_stops(*arguments):
-        await current_case.get().stop_in("stop-after-marker")
-        await send(*arguments)
-        await current_case.get().stop_in("stop-after-half")
-
-    BasePublisher._send_half = send_with_stops
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     for flag in ("--database", "--broker", "--group", "--topic"):
@@ -291,7 +232,6 @@ def main():
     os.environ.update(
         CHECKBACK_BROKER=flags.broker, SHOP_DATABASE=flags.database, SHOP_GROUP=flags.group, SHOP_TOPIC=flags.topic
     )
-    add_stops_around_the_send()
     report_deliveries()
     database = open_database(flags.variant, flags.database)
     publisher = database.publisher(flags.group)

@@ -36,17 +36,8 @@ class PsycopgDatabase(Database):
     def roll_back(self, connection):
         raise psycopg.Rollback
 
-    def wrong_arguments(self):
-        @asynccontextmanager
-        async def pipelined(connection):
-            async with enter(connection.pipeline()):
-                yield connection
-
-        return [
-            (lambda connection: connection.cursor(), "pass a connection"),
-            (lambda connection: connection.transaction(), "pass a connection"),
-            (pipelined, "outside of `pipeline()`"),
-        ]
+    def wrong_argument(self, connection):
+        return connection.cursor()
 
 
 class AsyncPsycopgDatabase(PsycopgDatabase):

@@ -1,6 +1,6 @@
 """The variants `sqlalchemy`, on psycopg or PyMySQL, and `sqlalchemy-async`, on asyncpg."""
 
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from checkback._coroutines import resolve
@@ -71,17 +71,8 @@ class SqlAlchemyDatabase(Database):
     def roll_back(self, session):
         return session.rollback()
 
-    def wrong_arguments(self):
-        @asynccontextmanager
-        async def driver_connection(session):
-            connection = await resolve(session.connection())
-            pooled = await connection.get_raw_connection() if self.is_async else connection.connection
-            yield pooled.driver_connection
-
-        wrong = [(lambda session: nullcontext(session.get_transaction()), "SQLAlchemy session or connection")]
-        if self.engine.driver != "psycopg":
-            wrong.append((driver_connection, "SQLAlchemy session or connection"))
-        return wrong
+    def wrong_argument(self, session):
+        return self.engine
 
     def migrate(self, directory):
         from alembic import autogenerate, command, config, migration

@@ -9,7 +9,7 @@ export CHECKBACK_ACCESSKEY=${MQ_ACCESS_KEY:-} CHECKBACK_SECRETKEY=${MQ_SECRET_KE
 
 build=$0-build
 # The first request also loads classes, and tests share the machine.
-properties=(--checkback.send-timeout=10s)
+properties=(--checkback.request-timeout=10s)
 while (($#)); do
     value=${2:?$1 needs a value}
     case $1 in

@@ -1,13 +1,15 @@
-//! The database servers of the writers and of the consumers, as the test reads them. It knows no table of the SDK.
+//! The database servers of the writers and of the consumers, as the test reads them. Of Checkback's tables, it knows only
+//! the outbox.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::database_proxy::CuttingProxy;
 use sea_orm::{ConnectionTrait, Database, DatabaseConnection, Statement, TryGetableMany};
 use tokio::runtime::Runtime;
 
 use super::comparison::Entry;
-use super::service::{ACCOUNTS, HOT_ACCOUNTS, POISONED_ENTRY, PublishMethod};
+use super::deployment::retry;
+use super::service::{ACCOUNTS, HOT_ACCOUNTS, POISONED_ENTRY};
 
 const NAME: &str = "ledger";
 
@@ -114,13 +116,27 @@ impl LedgerDatabase {
         self.number(&format!("SELECT COUNT(DISTINCT booking_id) FROM entries WHERE seq > {seq}"))
     }
 
-    pub(super) fn entries_by(&self, method: PublishMethod) -> Result<usize> {
-        self.number(&format!("SELECT COUNT(*) FROM entries WHERE method = '{method:?}'"))
+    /// Waits until the writers have committed this many further transactions.
+    pub(super) fn wait_for_commits(&self, transactions: usize) -> Result<()> {
+        let seq = self.last_seq("entries")?;
+        retry("the writers commit", || {
+            let committed = self.transactions_after(seq)?;
+            ensure!(committed >= transactions, "only {committed} of {transactions} transactions are committed");
+            Ok(())
+        })
     }
 
-    pub(super) fn hot_entries_after(&self, seq: usize, method: &str) -> Result<usize> {
-        let condition = format!("seq > {seq} AND method = '{method}' AND account < {HOT_ACCOUNTS}");
+    pub(super) fn entries_by(&self, method: &str) -> Result<usize> {
+        self.number(&format!("SELECT COUNT(*) FROM entries WHERE method = '{method}'"))
+    }
+
+    fn hot_entries_after(&self, seq: usize, writer: &str) -> Result<usize> {
+        let condition = format!("seq > {seq} AND method LIKE '{writer}%' AND account < {HOT_ACCOUNTS}");
         self.number(&format!("SELECT COUNT(*) FROM entries WHERE {condition}"))
+    }
+
+    pub(super) fn outbox_rows(&self) -> Result<usize> {
+        self.number("SELECT COUNT(*) FROM checkback_outbox")
     }
 
     pub(super) fn has_entry(&self, id: i64) -> Result<bool> {
@@ -144,6 +160,16 @@ impl LedgerDatabase {
         let rows = self.runtime.block_on(self.connection.query_all_raw(statement))?;
         rows.iter().map(|row| row.try_get_many_by_index::<T>().map_err(anyhow::Error::from)).collect()
     }
+}
+
+/// Waits until a writer commits on a hot account of any shard. The `method` of an entry begins with its writer's name.
+pub(super) fn wait_for_writer(shards: &[LedgerDatabase], writer: &str) -> Result<()> {
+    let starts = shards.iter().map(|shard| shard.last_seq("entries")).collect::<Result<Vec<_>>>()?;
+    retry(&format!("{writer} commits on a hot account"), || {
+        let counts = shards.iter().zip(&starts).map(|(shard, &seq)| shard.hot_entries_after(seq, writer));
+        ensure!(counts.sum::<Result<usize>>()? > 0, "it has committed nothing");
+        Ok(())
+    })
 }
 
 fn serial_type(location: DatabaseLocation<'_>) -> &'static str {

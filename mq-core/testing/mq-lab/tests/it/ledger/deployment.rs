@@ -3,26 +3,25 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::process::Command as ProcessCommand;
+use std::slice;
 
 use anyhow::{Context, Result, ensure};
 use mq_lab::group::{connect, succeeded};
 use mq_lab::java;
-use mq_protocol::body::{self, ConsumerIds, TxnListQuery, TxnPage};
+use mq_protocol::body::{self, ConsumerIds, TxnListQuery};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{GetConsumerList, UnregisterClient};
 use mq_test_support::{TIMEOUT, try_eventually_blocking, workspace};
-use mq_testkit::checker::CheckerProcess;
 use mq_testkit::child::LoggedChild;
 use mq_testkit::names::{NamesCluster, NamesOptions};
 use mq_testkit::process::{START_TIMEOUT, is_ready_in};
 use mq_testkit::scaling::{self, BROKER_A};
-use mq_testkit::service::{ServiceOptions, Variant};
 
-use super::database::{DatabaseLocation, LedgerDatabase};
-use super::drivers::{self, DriverWriter};
-use super::service::{self, CONSUMER_GROUP, OUTAGE, POISONED_ENTRY, PRODUCER_GROUP, ServiceRole};
-use super::{TOPIC, timers};
+use super::database::{DatabaseLocation, LedgerDatabase, wait_for_writer};
+use super::outbox::{self, OutboxServices};
+use super::service::{self, CONSUMER_GROUP, HALF_MESSAGE_GROUP, OUTAGE, POISONED_ENTRY, PublishMode, ServiceRole};
+use super::{TOPIC, timers, topic};
 use crate::group::clients::QUICK_CHECKS;
 
 pub(super) const FIRST_QUEUES: u32 = 4;
@@ -36,11 +35,15 @@ const JAR: &str = "target/java-clients/java-clients.jar";
 /// A killed process is started again. The instances of a service are killed in turn.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
+    /// Kills a writer that sends half messages.
     KillWriter,
-    /// Starts writers in Java, Go and Python, and their checker.
-    AddDrivers,
-    /// The new process gets the addresses of all present brokers.
+    /// Starts the outbox's writers and relays.
+    AddOutbox,
     KillDriver,
+    /// Kills the outbox's Rust writer and the leading relay program.
+    KillRelay,
+    /// All brokers are down for a minute, while the outbox's writers continue.
+    BrokerOutage,
     KillSdkConsumer,
     KillJavaConsumer,
     KillMaster(&'static str),
@@ -64,13 +67,13 @@ pub(super) struct JavaDelivery {
 /// Dropping it kills all processes. If the thread panics, it prints their logs.
 pub(super) struct Deployment {
     writers: Vec<ServiceProcess>,
-    drivers: Vec<DriverWriter>,
-    checker: CheckerProcess,
+    pub(super) outbox: Option<OutboxServices>,
     sdk_consumers: Vec<ServiceProcess>,
     java_consumer: ServiceProcess,
     pub(super) cluster: NamesCluster,
     /// The brokers that are not removed.
     pub(super) names: Vec<&'static str>,
+    pub(super) has_removed_broker: bool,
     pub(super) database: LedgerDatabase,
     /// If it has its own server, the writers continue during its outage.
     pub(super) consumer_database: LedgerDatabase,
@@ -94,57 +97,63 @@ impl Deployment {
         let java_consumer = ServiceProcess::start(java, directory.join("java.log"))?;
         let database = LedgerDatabase::for_writers(location)?;
         let consumer_database = LedgerDatabase::for_consumers(location)?;
-        let start = |role: ServiceRole, number: usize| {
-            let url = if matches!(role, ServiceRole::Consumer) { consumer_database.url() } else { database.url() };
-            let command = service::command(role, &cluster, &url)?;
-            ServiceProcess::start(command, directory.join(format!("{role:?}-{number}.log")))
+        let start = |role: ServiceRole, database: &LedgerDatabase, name: String| {
+            let command = service::command(role, &cluster, &[database.url()])?;
+            ServiceProcess::start(command, directory.join(format!("{name}.log")))
         };
-        let sdk_consumers =
-            (0..SDK_CONSUMERS).map(|number| start(ServiceRole::Consumer, number)).collect::<Result<Vec<_>>>()?;
-        let writers = (0..WRITERS).map(|number| start(ServiceRole::Writer, number)).collect::<Result<Vec<_>>>()?;
-        let checker = checker(&cluster, &database.url())?;
+        let sdk_consumers = (0..SDK_CONSUMERS)
+            .map(|number| start(ServiceRole::Consumer, &consumer_database, format!("consumer-{number}")))
+            .collect::<Result<Vec<_>>>()?;
+        let writers = (0..WRITERS)
+            .map(|number| start(ServiceRole::Writer(PublishMode::HalfMessages), &database, format!("writer-{number}")))
+            .collect::<Result<Vec<_>>>()?;
         Ok(Self {
             writers,
-            drivers: Vec::new(),
-            checker,
+            outbox: None,
             sdk_consumers,
             java_consumer,
             cluster,
             names: vec![BROKER_A],
+            has_removed_broker: false,
             database,
             consumer_database,
         })
     }
 
-    /// Waits until the writers have committed this many further transactions.
+    /// Starts the outbox's writers, and a relay program on each of these URLs of the writers' database.
+    pub(super) fn start_outbox(&mut self, [first, second]: [&str; 2]) -> Result<()> {
+        let relays = [outbox::relay(&self.cluster, first)?, outbox::relay(&self.cluster, second)?];
+        self.outbox = Some(OutboxServices::start(&self.cluster, slice::from_ref(&self.database), relays)?);
+        Ok(())
+    }
+
+    /// Waits for this many further transactions. The outbox's writers alone could commit them, so it also waits for one with
+    /// a half message.
     pub(super) fn wait_for_commits(&self, transactions: usize) -> Result<()> {
-        let seq = self.database.last_seq("entries")?;
-        retry("the writers commit", || {
-            let committed = self.database.transactions_after(seq)?;
-            ensure!(committed >= transactions, "only {committed} of {transactions} transactions are committed");
-            Ok(())
-        })
+        self.database.wait_for_commits(transactions)?;
+        wait_for_writer(slice::from_ref(&self.database), PublishMode::HalfMessages.writer_name())
     }
 
     pub(super) fn inject(&mut self, fault: Fault) -> Result<()> {
+        let shards = slice::from_ref(&self.database);
+        let outbox = self.outbox.as_mut().context("the outbox has not been added");
         match fault {
             Fault::KillWriter => {
                 self.writers.rotate_left(1);
-                self.writers[0].child.kill()?;
+                self.writers[0].kill()?;
                 self.writers[0].restart()
             }
-            Fault::AddDrivers => {
-                self.checker.start()?;
-                drivers::VARIANTS.into_iter().try_for_each(|variant| self.start_driver(variant))
+            Fault::AddOutbox => {
+                let url = self.database.url();
+                self.start_outbox([&url, &url])
             }
-            Fault::KillDriver => {
-                let variant = self.kill_oldest_driver()?;
-                self.start_driver(variant)
-            }
+            Fault::KillDriver => outbox?.kill_driver(&self.cluster, shards),
+            Fault::KillRelay => outbox?.kill_leading_relay(),
+            Fault::BrokerOutage => outbox?.interrupt_brokers(&mut self.cluster, &self.names, shards),
             Fault::KillSdkConsumer => self.kill_sdk_consumer(),
             Fault::KillJavaConsumer => {
                 wait_for_growth("Java consumes", || Ok(self.java_consumer.log.metadata()?.len()))?;
-                self.java_consumer.child.kill()?;
+                self.java_consumer.kill()?;
                 self.java_consumer.restart()
             }
             Fault::KillMaster(name) => scaling::fail_over(&mut self.cluster, name),
@@ -158,32 +167,11 @@ impl Deployment {
                 timers::send(&self.cluster)?;
                 timers::wait_for_all(&self.cluster, &self.names)?;
                 self.names.retain(|other| *other != name);
+                self.has_removed_broker = true;
                 scaling::remove_under_kills(&mut self.cluster, name, successor)?;
                 timers::wait_for_all(&self.cluster, &self.names)
             }
         }
-    }
-
-    fn start_driver(&mut self, variant: Variant) -> Result<()> {
-        let options = ServiceOptions {
-            database: self.database.tcp_url(),
-            group: PRODUCER_GROUP,
-            brokers: &self.cluster.brokers(),
-            name_servers: &self.cluster.name_servers(),
-            environment: &self.cluster.user_environment(),
-        };
-        self.drivers.push(DriverWriter::start(variant, variant.driver(&options, TOPIC))?);
-        Ok(())
-    }
-
-    /// Writers ignore errors, so the driver first has to show that it has recovered from all faults so far.
-    fn kill_oldest_driver(&mut self) -> Result<Variant> {
-        let variant = self.drivers[0].variant;
-        let seq = self.database.last_seq("entries")?;
-        let hot_entries = || self.database.hot_entries_after(seq, variant.language);
-        wait_for_growth(&format!("{variant:?} commits on a hot account"), hot_entries)?;
-        self.drivers.remove(0).kill()?;
-        Ok(variant)
     }
 
     fn interrupt_consumer_database(&self) -> Result<()> {
@@ -195,7 +183,7 @@ impl Deployment {
         self.consumer_database.server().stop()?;
         retry("the poisoned entry is committed", || {
             while !self.database.has_entry(POISONED_ENTRY)? {
-                mq_bench::block_on(service::write_poisoned_booking(&self.cluster, &self.database.url()))?;
+                mq_bench::block_on(service::write_poisoned_booking(&self.cluster, self.database.url()))?;
             }
             Ok(())
         })?;
@@ -221,11 +209,13 @@ impl Deployment {
         self.sdk_consumers.rotate_left(1);
         let client_id = self.wait_for_membership(&self.sdk_consumers[0])?;
         wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
-        self.sdk_consumers[0].child.kill()?;
+        self.sdk_consumers[0].kill()?;
         let consumer_group = Some(CONSUMER_GROUP.into());
         let header = UnregisterClient { client_id: client_id.into(), producer_group: None, consumer_group };
         let unregister = Command::request_with(request::UNREGISTER_CLIENT, &header);
-        retry("the consumer is unregistered", || self.call_masters(&unregister))?;
+        retry("the consumer is unregistered", || {
+            self.names.iter().try_for_each(|name| self.call_master(name, unregister.clone()).map(drop))
+        })?;
         self.sdk_consumers[0].restart()
     }
 
@@ -243,29 +233,19 @@ impl Deployment {
         members.consumer_id_list.into_iter().find(|id| id.contains(&instance)).context("no member has the process id")
     }
 
-    /// Kills all writers, and waits until checkbacks have decided their half messages. Nothing is published after that.
+    /// Kills all writers, and waits until the outbox is empty and checkbacks have decided the writers' half messages.
     pub(super) fn stop_writing(&mut self) -> Result<()> {
-        while !self.drivers.is_empty() {
-            self.kill_oldest_driver()?;
-        }
         for writer in &mut self.writers {
-            writer.child.kill()?;
+            writer.kill()?;
         }
-        let checker = &mut self.writers[0];
-        checker.command = service::command(ServiceRole::Checker, &self.cluster, &self.database.url())?;
-        checker.restart()?;
-        let list = Command::request(request::TXN_LIST).with_body(body::to_json(&TxnListQuery::default()));
-        retry("no half message is open", || {
-            for response in self.call_masters(&list)? {
-                let page: TxnPage = body::from_json("page", &response.body)?;
-                ensure!(page.rows.is_empty(), "these half messages are open: {:?}", page.rows);
-            }
-            Ok(())
-        })
-    }
-
-    fn call_masters(&self, command: &Command) -> Result<Vec<Command>> {
-        self.names.iter().map(|name| self.call_master(name, command.clone())).collect()
+        let idle = &mut self.writers[0];
+        idle.command = service::command(ServiceRole::IdleWriter, &self.cluster, &[self.database.url()])?;
+        idle.restart()?;
+        if let Some(outbox) = &mut self.outbox {
+            outbox.stop_writing(&self.cluster, &self.names, slice::from_ref(&self.database))?;
+        }
+        let open = TxnListQuery { group: Some(HALF_MESSAGE_GROUP.to_owned()), ..TxnListQuery::default() };
+        topic::wait_for_no_half_message(&self.cluster, &self.names, &open)
     }
 
     fn call_master(&self, name: &str, command: Command) -> Result<Command> {
@@ -290,23 +270,6 @@ impl Deployment {
     }
 }
 
-impl Drop for Deployment {
-    fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        for process in self.writers.iter().chain(&self.sdk_consumers).chain([&self.java_consumer]) {
-            eprintln!("==== {}\n{}", process.log.display(), process.child.log());
-        }
-    }
-}
-
-/// Prepares a checker of the writers' group.
-pub(super) fn checker(cluster: &NamesCluster, database_url: &str) -> Result<CheckerProcess> {
-    let arguments = ["--group", PRODUCER_GROUP, "--database", database_url, "--nameserver", &cluster.name_servers()];
-    Ok(CheckerProcess::new(cluster.directory(), &arguments)?.with_environment(&cluster.user_environment()))
-}
-
 pub(super) fn retry<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
     Ok(try_eventually_blocking(what, attempt)?)
 }
@@ -317,6 +280,7 @@ pub(super) fn wait_for_growth<T: Ord>(what: &str, measure: impl Fn() -> Result<T
     Ok(try_eventually_blocking(what, || measure().is_ok_and(|now| now > before))?)
 }
 
+/// Dropping it kills it. If the thread panics, it prints its log.
 pub(super) struct ServiceProcess {
     command: ProcessCommand,
     log: PathBuf,
@@ -331,7 +295,19 @@ impl ServiceProcess {
         Ok(process)
     }
 
-    fn restart(&mut self) -> Result<()> {
+    pub(super) fn kill(&mut self) -> Result<()> {
+        self.child.kill()
+    }
+
+    pub(super) fn restart(&mut self) -> Result<()> {
         self.child.start(&mut self.command, START_TIMEOUT, |skipped_bytes| is_ready_in(&self.log, skipped_bytes))
+    }
+}
+
+impl Drop for ServiceProcess {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("==== {}\n{}", self.log.display(), self.child.log());
+        }
     }
 }

@@ -1,16 +1,22 @@
 //! Real services write a ledger and consume it, while processes are killed and routes change. The rows that the writers have
 //! committed decide which effects the consumers must have, and in which order. No broker or library is asked for that.
+//!
+//! Rust writers send half messages. In the long tests, writers in all four languages also publish through the outbox, and
+//! their transactions may fail only after a fault of their database.
 
 mod comparison;
 mod database;
 mod deployment;
 mod drivers;
 mod failovers;
+mod failures;
+mod outbox;
 mod patroni;
 mod scaling;
 mod service;
 mod shards;
 mod timers;
+mod topic;
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -24,11 +30,11 @@ use mq_testkit::scaling::{BROKER_A, BROKER_B, REPLICAS};
 use comparison::{DifferenceCounts, compare};
 use database::DatabaseLocation;
 use deployment::Fault::{
-    AddBroker, AddDrivers, AddQueues, DatabaseOutage, KillDriver, KillJavaConsumer, KillMaster, KillSdkConsumer,
-    KillWriter,
+    AddBroker, AddOutbox, AddQueues, BrokerOutage, DatabaseOutage, KillDriver, KillJavaConsumer, KillMaster, KillRelay,
+    KillSdkConsumer, KillWriter,
 };
 use deployment::{Deployment, FIRST_QUEUES, Fault};
-use service::{POISONED_ENTRY, PublishMethod};
+use service::{POISONED_ENTRY, PublishMode};
 
 const TOPIC: &str = "ENTRY_BOOKED";
 /// A comparison reads all rows, so more frequent ones would take the CPU from the consumers.
@@ -53,10 +59,10 @@ fn effects_match_rows_after_each_kind_of_fault() {
 mod long {
     use super::*;
 
-    /// The full run has 50 kills of services and 5 failovers, and the short one has 10 and 1. Both have an outage of the
-    /// database and both route changes.
+    /// The full run has five rounds of kills, and the short one has one. Both have an outage of the consumers' database, one of
+    /// all brokers, and both route changes.
     fn run_on(kind: DatabaseKind) {
-        let kills = [KillWriter, KillSdkConsumer, KillDriver].repeat(3);
+        let kills = [KillWriter, KillRelay, KillSdkConsumer, KillDriver].repeat(3);
         let round = [kills, vec![KillJavaConsumer, KillMaster(BROKER_A)]].concat();
         let (transactions, one_name, two_names) = match CaseSampling::from_env() {
             CaseSampling::Full => {
@@ -65,7 +71,9 @@ mod long {
             }
             CaseSampling::Sample(_) => (2_500, vec![DatabaseOutage, AddQueues], round),
         };
-        let faults = [vec![AddDrivers], one_name, vec![AddBroker(BROKER_B)], two_names].concat();
+        // The first kill of a relay passes the lease from the Rust writer to the programs.
+        let start = vec![AddOutbox, KillRelay];
+        let faults = [start, one_name, vec![AddBroker(BROKER_B), BrokerOutage], two_names].concat();
         run(kind, open_group(), transactions, &faults).unwrap();
     }
 
@@ -111,9 +119,9 @@ fn run(kind: DatabaseKind, brokers: NamesOptions, transactions: usize, faults: &
     }
     deployment.stop_writing().unwrap();
 
-    let [sdk, java] = final_differences(&deployment)?;
+    let [sdk, java, topic] = final_differences(&deployment)?;
     let report = format!(
-        "{kind:?}: {} transactions, {} entries, {} faults\nSDK consumers: {sdk:?}\nJava consumer: {java:?}",
+        "{kind:?}: {} transactions, {} entries, {} faults\nSDK consumers: {sdk:?}\nJava consumer: {java:?}\ntopic: {topic:?}",
         deployment.database.transactions_after(0)?,
         deployment.database.entries()?.len(),
         faults.len(),
@@ -121,14 +129,17 @@ fn run(kind: DatabaseKind, brokers: NamesOptions, transactions: usize, faults: &
     assert_eq!(deployment.wait_for_dead_letters()?, HashSet::from([POISONED_ENTRY]), "the dead letters on {report}");
     // Under a backlog a retry waits for its turn, so an outage could cost retries without making a dead letter.
     assert_eq!(deployment.consumer_database.retried_effects()?, 0, "good messages have used up retries on {report}");
-    assert!([sdk, java] == [DifferenceCounts::default(); 2], "the effects do not match the rows on {report}");
+    assert!([sdk, java, topic] == [DifferenceCounts::default(); 3], "the effects do not match the rows on {report}");
     println!("{report}");
+    if let Some(outbox) = &deployment.outbox {
+        outbox.failures.expect_on(&[]).unwrap();
+    }
     assert_coverage(&deployment)?;
     Ok(deployment)
 }
 
-/// Returns the differences of the SDK's consumers and of Java's, once nothing is missing or the consumers make no progress.
-fn final_differences(deployment: &Deployment) -> Result<[DifferenceCounts; 2]> {
+/// Returns the differences of the SDK's consumers, of Java's, and of the topic itself.
+fn final_differences(deployment: &Deployment) -> Result<[DifferenceCounts; 3]> {
     let read = || -> Result<[DifferenceCounts; 2]> {
         let sdk = deployment.consumer_database.effects()?;
         let java: Vec<_> = deployment.java_deliveries()?.iter().map(|delivery| delivery.entry_id).collect();
@@ -137,7 +148,20 @@ fn final_differences(deployment: &Deployment) -> Result<[DifferenceCounts; 2]> {
         entries.retain(|entry| entry.id != POISONED_ENTRY);
         Ok([compare(&entries, &sdk), java_differences])
     };
-    let missing = |[sdk, java]: &[DifferenceCounts; 2]| sdk.missing + java.missing;
+    let [sdk, java] = settled_differences(read)?;
+    let mut topic = compare(&deployment.database.entries()?, &topic::entry_ids(&deployment.cluster)?);
+    if deployment.has_removed_broker {
+        // Its messages are gone with it, so only the consumers can show that none was lost.
+        topic.missing = 0;
+    }
+    Ok([sdk, java, topic])
+}
+
+/// Returns the differences once nothing is missing, or the consumers make no progress.
+fn settled_differences<const N: usize>(
+    read: impl Fn() -> Result<[DifferenceCounts; N]>,
+) -> Result<[DifferenceCounts; N]> {
+    let missing = |all: &[DifferenceCounts; N]| all.iter().map(|counts| counts.missing).sum::<usize>();
     let mut differences = read()?;
     while missing(&differences) > 0 {
         let progress = try_eventually_blocking("fewer effects are missing", || {
@@ -150,13 +174,17 @@ fn final_differences(deployment: &Deployment) -> Result<[DifferenceCounts; 2]> {
     Ok(differences)
 }
 
-/// Asserts that the run has used every publishing method and route. Writers ignore errors, so one that always fails
-/// would go unnoticed in the comparison.
+/// Asserts that the run has used every publishing method and route. A method that always fails would go unnoticed in the
+/// comparison.
 fn assert_coverage(deployment: &Deployment) -> Result<()> {
-    for method in PublishMethod::ALL {
-        let entries = deployment.database.entries_by(method)?;
-        assert!(entries > 0, "{method:?} has committed nothing");
-        println!("{method:?}: {entries} entries");
+    let outbox = deployment.outbox.is_some().then_some(PublishMode::Outbox);
+    for mode in [PublishMode::HalfMessages].into_iter().chain(outbox) {
+        for method in mode.methods() {
+            let label = mode.label(method);
+            let entries = deployment.database.entries_by(&label)?;
+            assert!(entries > 0, "{label} has committed nothing");
+            println!("{label}: {entries} entries");
+        }
     }
     assert!(deployment.consumer_database.batched_effects()? > 0, "no batch had more than one message");
     let deliveries = deployment.java_deliveries()?;

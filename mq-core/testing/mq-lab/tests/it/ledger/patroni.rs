@@ -191,6 +191,10 @@ pub(super) fn node_url(node: usize) -> String {
     format!("postgres://root@{}:5432/postgres", address(node))
 }
 
+pub(super) fn all_nodes_url() -> String {
+    format!("postgres://root@{}:5432,{}:5432/postgres", address(0), address(1))
+}
+
 fn api_url(node: usize, path: &str) -> String {
     format!("http://{}:8008/{path}", address(node))
 }

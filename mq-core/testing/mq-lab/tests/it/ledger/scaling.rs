@@ -7,7 +7,7 @@ use mq_testkit::database::DatabaseKind;
 use mq_testkit::scaling::{BROKER_A, BROKER_B, BROKER_C, production_options, wait_for_archive};
 
 use super::deployment::Fault::{
-    AddBroker, AddDrivers, AddQueues, DatabaseOutage, KillDriver, KillJavaConsumer, KillMaster, KillSdkConsumer,
+    AddBroker, AddOutbox, AddQueues, DatabaseOutage, KillJavaConsumer, KillMaster, KillRelay, KillSdkConsumer,
     KillWriter, RemoveBroker,
 };
 use super::run;
@@ -17,8 +17,9 @@ use super::run;
 fn effects_match_rows_while_a_group_is_replaced() {
     let faults = [
         // The first group starts alone, so it has the hot accounts, and the drain has to move them.
+        AddOutbox,
+        KillRelay,
         AddBroker(BROKER_B),
-        AddDrivers,
         AddQueues,
         KillMaster(BROKER_A),
         KillJavaConsumer,
@@ -27,11 +28,10 @@ fn effects_match_rows_while_a_group_is_replaced() {
         KillSdkConsumer,
         KillWriter,
         RemoveBroker { name: BROKER_A, successor: BROKER_C },
-        // The restarted writers must find the order keys that the drain has moved to another broker.
+        // The restarted writers and relays must find the order keys that the drain has moved to another broker.
         KillWriter,
-        KillDriver,
-        KillDriver,
-        KillDriver,
+        KillRelay,
+        KillRelay,
         KillMaster(BROKER_C),
         // The outage comes last, because it produces a dead letter, which would block the broker's removal.
         DatabaseOutage,

@@ -2,6 +2,7 @@
 //! databases.
 
 use std::future::pending;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,18 +15,27 @@ use tracing_subscriber::filter::LevelFilter;
 use txn_sdk::{Consumer, Inbox, Message, Msg, SecurityOptions, Transaction, TxnProducer};
 
 use super::TOPIC;
+use super::failures::FailureLog;
 
-pub(super) const PRODUCER_GROUP: &str = "accounts";
+/// An ordered topic of a group uses one publishing mode, so each mode has a group. Both publish to the same topic.
+pub(super) const HALF_MESSAGE_GROUP: &str = "direct-accounts";
+pub(super) const OUTBOX_GROUP: &str = "accounts";
 pub(super) const CONSUMER_GROUP: &str = "statements";
+/// An account is in the partition `account % PARTITIONS`. The outbox's writers use partition `n` on shard `n`.
+pub(super) const PARTITIONS: u32 = 4;
+/// Commit order holds within a group, so half messages have their own accounts. They run only without shards.
+const HALF_MESSAGE_PARTITION: u32 = 1;
 /// Some accounts must still be unused after the last route change, because only new keys use new queues.
-pub(super) const ACCOUNTS: u32 = 20_000;
-pub(super) const HOT_ACCOUNTS: u32 = 2;
+pub(super) const ACCOUNTS: u32 = 20_000 * PARTITIONS;
+pub(super) const HOT_ACCOUNTS: u32 = 2 * PARTITIONS;
 const HOT_SHARE: f64 = 0.3;
 pub(super) const ROLLBACK_SHARE: f64 = 0.1;
 const TRANSACTIONS_PER_WRITER: usize = 3;
 /// The half messages of a killed writer stay open for this long.
 const DEADLINE: Duration = Duration::from_secs(2);
-pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(20);
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
+/// No broker slows the outbox's writers down. Without this pause after each booking, they would outrun the consumers.
+pub(super) const OUTBOX_PAUSE: Duration = Duration::from_millis(50);
 /// The consumers' database rejects the effect of the entry with this id.
 pub(super) const POISONED_ENTRY: i64 = 0;
 /// The consumers' pool has a connection for each handler at the SDK's default concurrency, and one that they leave free.
@@ -44,16 +54,59 @@ type Producer = TxnProducer<DatabaseConnection>;
 
 #[derive(Clone, Copy, Debug, serde::Deserialize, serde::Serialize)]
 pub(super) enum ServiceRole {
-    Writer,
-    /// An instance of the writers' group that only responds to checkbacks.
-    Checker,
+    Writer(PublishMode),
+    /// An instance of the half messages' group that only responds to checkbacks.
+    IdleWriter,
     Consumer,
 }
 
-pub(super) fn command(role: ServiceRole, cluster: &NamesCluster, database_url: &str) -> Result<Command> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+pub(super) enum PublishMode {
+    HalfMessages,
+    Outbox,
+}
+
+impl PublishMode {
+    pub(super) fn writer_name(self) -> &'static str {
+        match self {
+            Self::HalfMessages => "rust-half-messages",
+            Self::Outbox => "rust-outbox",
+        }
+    }
+
+    pub(super) fn methods(self) -> Vec<PublishMethod> {
+        let mut methods = Vec::from(PublishMethod::ALL);
+        if self == Self::Outbox {
+            methods.retain(|method| *method != PublishMethod::TransferAsSet);
+        }
+        methods
+    }
+
+    /// Returns the value of the entries' column `method`.
+    pub(super) fn label(self, method: PublishMethod) -> String {
+        format!("{} {method:?}", self.writer_name())
+    }
+}
+
+#[derive(serde::Deserialize, serde::Serialize)]
+struct ChildOptions {
+    role: ServiceRole,
+    name_servers: String,
+    /// One for each shard.
+    database_urls: Vec<String>,
+    directory: PathBuf,
+}
+
+pub(super) fn command(role: ServiceRole, cluster: &NamesCluster, database_urls: &[String]) -> Result<Command> {
+    let options = ChildOptions {
+        role,
+        name_servers: cluster.name_servers(),
+        database_urls: database_urls.to_vec(),
+        directory: cluster.directory().to_owned(),
+    };
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--exact", "ledger::service::child", "--nocapture"]);
-    command.env(OPTIONS_VARIABLE, serde_json::to_string(&(role, cluster.name_servers(), database_url))?);
+    command.env(OPTIONS_VARIABLE, serde_json::to_string(&options)?);
     command.envs(cluster.user_environment());
     Ok(command)
 }
@@ -62,12 +115,15 @@ pub(super) fn command(role: ServiceRole, cluster: &NamesCluster, database_url: &
 #[tokio::test]
 async fn child() -> Result<()> {
     let Ok(options) = std::env::var(OPTIONS_VARIABLE) else { return Ok(()) };
-    let (role, name_servers, database_url): (ServiceRole, String, String) = serde_json::from_str(&options)?;
+    let options: ChildOptions = serde_json::from_str(&options)?;
     tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init();
-    match role {
-        ServiceRole::Writer => Box::pin(produce(&name_servers, &database_url, TRANSACTIONS_PER_WRITER)).await,
-        ServiceRole::Checker => Box::pin(produce(&name_servers, &database_url, 0)).await,
-        ServiceRole::Consumer => Box::pin(consume(&name_servers, &database_url)).await,
+    match options.role {
+        ServiceRole::Writer(mode) => {
+            let concurrency = TRANSACTIONS_PER_WRITER.max(options.database_urls.len());
+            Box::pin(produce(&options, mode, concurrency)).await
+        }
+        ServiceRole::IdleWriter => Box::pin(produce(&options, PublishMode::HalfMessages, 0)).await,
+        ServiceRole::Consumer => Box::pin(consume(&options.name_servers, &options.database_urls[0])).await,
     }
 }
 
@@ -92,37 +148,65 @@ async fn insert_effects(tx: &mut Transaction<DatabaseConnection>, entries: Vec<M
 }
 
 async fn connect_writer(
+    mode: PublishMode,
     name_servers: &str,
-    database_url: &str,
+    database_urls: &[String],
     user: SecurityOptions,
-) -> Result<(Producer, DatabaseConnection)> {
-    let database = Box::pin(Database::connect(database_url)).await?;
-    let builder = TxnProducer::builder(name_servers).group(PRODUCER_GROUP).database(database.clone());
-    let txn = Box::pin(builder.security(user).topics([TOPIC]).deadline(DEADLINE).build()).await?;
-    Ok((txn, database))
+) -> Result<(Producer, Vec<DatabaseConnection>)> {
+    let mut databases = Vec::new();
+    for url in database_urls {
+        databases.push(Box::pin(Database::connect(url.as_str())).await?);
+    }
+    let builder = TxnProducer::builder(name_servers).security(user).topics([TOPIC]).shards(databases.clone());
+    let builder = match mode {
+        PublishMode::HalfMessages => builder.group(HALF_MESSAGE_GROUP).deadline(DEADLINE),
+        PublishMode::Outbox => builder.group(OUTBOX_GROUP).outbox(),
+    };
+    Ok((Box::pin(builder.build()).await?, databases))
 }
 
-async fn produce(name_servers: &str, database_url: &str, concurrency: usize) -> Result<()> {
-    let (txn, database) = connect_writer(name_servers, database_url, SecurityOptions::from_env()?).await?;
+/// Each of the concurrent loops stays on one shard, so a dead shard stalls no other.
+async fn produce(options: &ChildOptions, mode: PublishMode, concurrency: usize) -> Result<()> {
+    let user = SecurityOptions::from_env()?;
+    let (txn, databases) = connect_writer(mode, &options.name_servers, &options.database_urls, user).await?;
     println!("{READY}");
-    join_all((0..concurrency).map(|_| write_bookings(&txn, &database))).await;
+    let handles = txn.shards();
+    let failures = FailureLog::in_directory(&options.directory);
+    let loops = (0..databases.len()).cycle().take(concurrency);
+    join_all(loops.map(|shard| write_bookings(mode, shard as u32, &handles[shard], &databases[shard], &failures)))
+        .await;
     pending().await
 }
 
 /// Writes the poisoned entry between two others of a hot account. Like every booking, this one may be rolled back.
-pub(super) async fn write_poisoned_booking(cluster: &NamesCluster, database_url: &str) -> Result<()> {
-    let (txn, database) = connect_writer(&cluster.name_servers(), database_url, cluster.user()?).await?;
-    let entries = Vec::from([random(), POISONED_ENTRY, random()].map(|id| NewEntry { id, account: 0 }));
-    let booking = Booking { id: random(), method: PublishMethod::Begin, entries };
-    let written = Box::pin(booking.write(&txn, &database)).await;
+pub(super) async fn write_poisoned_booking(cluster: &NamesCluster, database_url: String) -> Result<()> {
+    let mode = PublishMode::HalfMessages;
+    let (txn, databases) = connect_writer(mode, &cluster.name_servers(), &[database_url], cluster.user()?).await?;
+    let account = HALF_MESSAGE_PARTITION;
+    let entries = Vec::from([random(), POISONED_ENTRY, random()].map(|id| NewEntry { id, account }));
+    let booking = Booking { id: random(), mode, method: PublishMethod::Begin, entries };
+    let written = Box::pin(booking.write(&txn, &databases[0])).await;
     txn.shutdown().await;
     written
 }
 
-async fn write_bookings(txn: &Producer, database: &DatabaseConnection) {
-    for method in PublishMethod::ALL.into_iter().cycle() {
-        // Faults cause errors, and so does a set whose keys are on two brokers. Only the rows say what was committed.
-        if let Err(error) = Box::pin(Booking::random(method).write(txn, database)).await {
+async fn write_bookings(
+    mode: PublishMode,
+    shard: u32,
+    txn: &Producer,
+    database: &DatabaseConnection,
+    failures: &FailureLog,
+) {
+    let partition = if mode == PublishMode::Outbox { shard } else { HALF_MESSAGE_PARTITION };
+    for method in mode.methods().into_iter().cycle() {
+        let written = Box::pin(Booking::random(mode, method, partition).write(txn, database)).await;
+        if mode == PublishMode::Outbox {
+            if let Err(error) = written {
+                failures.record(shard, &mode.label(method), &format!("{error:#}"));
+            }
+            tokio::time::sleep(OUTBOX_PAUSE).await;
+        } else if let Err(error) = written {
+            // Faults cause errors, and so does a set whose keys are on two brokers. Only the rows say what was committed.
             println!("{method:?}: {error}");
             tokio::time::sleep(ERROR_BACKOFF).await;
         }
@@ -135,20 +219,21 @@ pub(super) enum PublishMethod {
     BeginWith,
     /// Two entries, each with its own call of `publish`.
     Transfer,
-    /// Two entries under one verdict.
+    /// Two entries under one verdict. The outbox takes no sets.
     TransferAsSet,
     OwnTransaction,
-    /// Three entries of one account in the writer's own transaction. Each has a savepoint, which may be rolled back.
+    /// Three entries of one account in the writer's own transaction. Their savepoints may be rolled back.
     Savepoints,
 }
 
 impl PublishMethod {
-    pub(super) const ALL: [Self; 6] =
+    const ALL: [Self; 6] =
         [Self::Begin, Self::BeginWith, Self::Transfer, Self::TransferAsSet, Self::OwnTransaction, Self::Savepoints];
 }
 
-pub(super) fn random_account() -> u32 {
-    random_range(0..if random_bool(HOT_SHARE) { HOT_ACCOUNTS } else { ACCOUNTS })
+pub(super) fn random_account(partition: u32) -> u32 {
+    let accounts = if random_bool(HOT_SHARE) { HOT_ACCOUNTS } else { ACCOUNTS };
+    random_range::<u32, _>(0..accounts / PARTITIONS) * PARTITIONS + partition
 }
 
 struct NewEntry {
@@ -165,21 +250,23 @@ impl NewEntry {
 /// The entries of one database transaction.
 struct Booking {
     id: i64,
+    mode: PublishMode,
     method: PublishMethod,
     entries: Vec<NewEntry>,
 }
 
 impl Booking {
-    fn random(method: PublishMethod) -> Self {
+    fn random(mode: PublishMode, method: PublishMethod, partition: u32) -> Self {
+        let account = || random_account(partition);
         let mut accounts: Vec<u32> = match method {
-            PublishMethod::Begin | PublishMethod::BeginWith | PublishMethod::OwnTransaction => vec![random_account()],
-            PublishMethod::Transfer | PublishMethod::TransferAsSet => vec![random_account(), random_account()],
-            PublishMethod::Savepoints => vec![random_account(); 3],
+            PublishMethod::Begin | PublishMethod::BeginWith | PublishMethod::OwnTransaction => vec![account()],
+            PublishMethod::Transfer | PublishMethod::TransferAsSet => vec![account(), account()],
+            PublishMethod::Savepoints => vec![account(); 3],
         };
         // Opposite orders of row locks would deadlock.
         accounts.sort_unstable();
         let entries = accounts.into_iter().map(|account| NewEntry { id: random(), account }).collect();
-        Self { id: random(), method, entries }
+        Self { id: random(), mode, method, entries }
     }
 
     async fn write(&self, txn: &Producer, database: &DatabaseConnection) -> Result<()> {
@@ -210,8 +297,11 @@ impl Booking {
 
     async fn write_in_own_transaction(&self, txn: &Producer, database: &DatabaseConnection) -> Result<()> {
         let tx = database.begin().await?;
-        for entry in &self.entries {
-            let savepoint = if self.method == PublishMethod::Savepoints { Some(tx.begin().await?) } else { None };
+        for (index, entry) in self.entries.iter().enumerate() {
+            // The outbox's writers must not deadlock, and on MySQL a rollback to a savepoint leaves gap locks.
+            let may_roll_back = self.mode == PublishMode::HalfMessages || index + 1 == self.entries.len();
+            let has_savepoint = self.method == PublishMethod::Savepoints && may_roll_back;
+            let savepoint = if has_savepoint { Some(tx.begin().await?) } else { None };
             let innermost = savepoint.as_ref().unwrap_or(&tx);
             self.insert(innermost, entry).await?;
             Box::pin(txn.publish_in(innermost, entry.message())).await?;
@@ -222,13 +312,15 @@ impl Booking {
         commit_or_roll_back(tx).await
     }
 
+    /// The account's row lock also keeps two transactions from waiting for a new order key, which can deadlock on MySQL.
     async fn insert(&self, tx: &impl ConnectionTrait, entry: &NewEntry) -> Result<()> {
-        let Self { id: booking_id, method, .. } = self;
+        let booking_id = self.id;
+        let method = self.mode.label(self.method);
         let NewEntry { id, account } = entry;
         let sql = format!(
             "UPDATE accounts SET version = version + 1 WHERE id = {account};
              INSERT INTO entries (id, account, version, booking_id, method)
-             SELECT {id}, {account}, version, {booking_id}, '{method:?}' FROM accounts WHERE id = {account}"
+             SELECT {id}, {account}, version, {booking_id}, '{method}' FROM accounts WHERE id = {account}"
         );
         tx.execute_unprepared(&sql).await?;
         Ok(())

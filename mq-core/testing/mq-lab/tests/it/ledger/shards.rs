@@ -1,152 +1,79 @@
-//! The ledger on four MySQL servers, with one producer group and two checkers. A Spring service writes it through
-//! ShardingSphere-JDBC, while one shard is killed.
+//! The ledger on four MySQL servers, through the outbox of one producer group. Rust and Spring write to all shards, Spring
+//! through ShardingSphere-JDBC. Go and Python write to one each. Relays and brokers are killed first, and then shard 0.
 
-use anyhow::{Result, ensure};
-use mq_protocol::body::TxnListQuery;
-use mq_testkit::checker::{CheckerProcess, write_shards_config};
+use anyhow::Result;
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::names::NamesCluster;
-use mq_testkit::scaling::put_topic;
-use mq_testkit::service::{SPRING_JDBC_SHARDINGSPHERE, ServiceOptions, ServiceProcess as DriverProcess};
-use rand::{random, random_range};
+use mq_testkit::relay::{RelayProcess, write_shards_config};
+use mq_testkit::scaling::{BROKER_A, fail_over, put_topic};
 
 use super::comparison::{DifferenceCounts, Entry, compare};
 use super::database::{DatabaseLocation::OwnServer, LedgerDatabase};
-use super::deployment::{FIRST_QUEUES, ServiceProcess, retry};
-use super::drivers::random_booking;
-use super::service::{self, PRODUCER_GROUP, ServiceRole};
-use super::{TOPIC, open_group};
+use super::deployment::{FIRST_QUEUES, ServiceProcess};
+use super::outbox::OutboxServices;
+use super::service::{self, OUTBOX_GROUP, PARTITIONS, ServiceRole};
+use super::{TOPIC, open_group, settled_differences, topic};
 use crate::group::clients::QUICK_CHECKS;
 
-/// An account is in the shard `account % SHARDS`.
-const SHARDS: u32 = 4;
-/// With few accounts, each has a long order of commits.
-const ACCOUNTS_PER_SHARD: u32 = 8;
-/// An account in shard 0 that random bookings never use, so holding its lock blocks none of them.
-const SPARE_ACCOUNT: u32 = SHARDS * ACCOUNTS_PER_SHARD;
-const CONCURRENT_BOOKINGS: u32 = 2 * SHARDS;
-/// Each shard commits this many transactions before the kill, and again after the restart.
+/// Each running shard commits this many transactions after each fault.
 const TRANSACTIONS: usize = 50;
 
 pub(super) fn run() {
     let mut options = open_group();
     options.settings.extend(QUICK_CHECKS.lines().map(String::from));
-    let cluster = NamesCluster::start(options).unwrap();
+    let mut cluster = NamesCluster::start(options).unwrap();
     put_topic(&cluster, TOPIC, FIRST_QUEUES).unwrap();
     let shards: Vec<_> =
-        (0..SHARDS).map(|_| LedgerDatabase::for_writers(OwnServer(DatabaseKind::MySql)).unwrap()).collect();
+        (0..PARTITIONS).map(|_| LedgerDatabase::for_writers(OwnServer(DatabaseKind::MySql)).unwrap()).collect();
     let statements = LedgerDatabase::for_consumers(OwnServer(DatabaseKind::Postgres)).unwrap();
-    let consume = service::command(ServiceRole::Consumer, &cluster, &statements.url()).unwrap();
+    let consume = service::command(ServiceRole::Consumer, &cluster, &[statements.url()]).unwrap();
     let _consumer = ServiceProcess::start(consume, cluster.directory().join("consumer.log")).unwrap();
-    let _checkers = [start_checker(&cluster, &shards).unwrap(), start_checker(&cluster, &shards).unwrap()];
-    let mut writer = SpringWriter::start(&cluster, &shards).unwrap();
-    writer.commit_on_each(&shards, TRANSACTIONS).unwrap();
+    let mut outbox = OutboxServices::start(&cluster, &shards, relays(&cluster, &shards).unwrap()).unwrap();
 
-    // At least this transaction has sent its half message when its shard dies.
-    assert_eq!(writer.run(&format!("book spring stop 1:{SPARE_ACCOUNT}"), "1").unwrap(), "stopped");
-    let in_flight = writer.send_bookings();
+    outbox.kill_leading_relay().unwrap();
+    wait_for_commits(&shards).unwrap();
+    fail_over(&mut cluster, BROKER_A).unwrap();
+    wait_for_commits(&shards).unwrap();
+    outbox.interrupt_brokers(&mut cluster, &[BROKER_A], &shards).unwrap();
+    wait_for_commits(&shards).unwrap();
+    outbox.failures.expect_on(&[]).unwrap();
+
     shards[0].server().kill().unwrap();
-    assert!(writer.run("resume", "1").unwrap().starts_with("error"));
-    writer.wait_for(&in_flight).unwrap();
-    writer.commit_on_each(&shards[1..], 2).unwrap();
-    wait_for_effects(&shards[1..], &statements).unwrap();
-
+    wait_for_commits(&shards[1..]).unwrap();
+    let running = differences(&entries(&shards[1..]).unwrap(), &statements).unwrap();
+    assert_eq!(running.missing, 0, "the dead shard holds back the others");
     shards[0].server().resume().unwrap();
-    writer.commit_on_each(&shards, TRANSACTIONS).unwrap();
-    wait_for_verdicts(&cluster).unwrap();
-    assert_eq!(wait_for_effects(&shards, &statements).unwrap(), DifferenceCounts::default());
+    wait_for_commits(&shards).unwrap();
+    outbox.stop_writing(&cluster, &[BROKER_A], &shards).unwrap();
+    outbox.failures.expect_on(&[0]).unwrap();
+
+    let entries = entries(&shards).unwrap();
+    let sdk = differences(&entries, &statements).unwrap();
+    let topic = compare(&entries, &topic::entry_ids(&cluster).unwrap());
+    println!("shards: {} entries\nSDK consumer: {sdk:?}\ntopic: {topic:?}", entries.len());
+    assert_eq!([sdk, topic], [DifferenceCounts::default(); 2]);
 }
 
-fn start_checker(cluster: &NamesCluster, shards: &[LedgerDatabase]) -> Result<CheckerProcess> {
+fn relays(cluster: &NamesCluster, shards: &[LedgerDatabase]) -> Result<[RelayProcess; 2]> {
     let urls: Vec<_> = shards.iter().map(LedgerDatabase::url).collect();
-    let config = write_shards_config(cluster.directory(), PRODUCER_GROUP, &urls)?;
-    let arguments = ["--config", &config, "--create-tables", "--nameserver", &cluster.name_servers()];
-    let mut checker = CheckerProcess::new(cluster.directory(), &arguments)?;
-    checker.start()?;
-    Ok(checker)
+    let config = write_shards_config(cluster.directory(), OUTBOX_GROUP, &urls)?;
+    let arguments = ["--config", &config, "--nameserver", &cluster.name_servers()];
+    Ok([RelayProcess::new(cluster.directory(), &arguments)?, RelayProcess::new(cluster.directory(), &arguments)?])
 }
 
-fn wait_for_verdicts(cluster: &NamesCluster) -> Result<()> {
-    for parked in [false, true] {
-        let query = TxnListQuery { parked, ..TxnListQuery::default() };
-        retry("every half message has a verdict", || {
-            let page = cluster.with_admin(async |admin| {
-                let masters = admin.masters().await?;
-                Box::pin(admin.transactions(&masters[0], &query)).await
-            })?;
-            ensure!(page.rows.is_empty(), "these have none: {:?}", page.rows);
-            Ok(())
-        })?;
-    }
-    Ok(())
+fn wait_for_commits(shards: &[LedgerDatabase]) -> Result<()> {
+    shards.iter().try_for_each(|shard| shard.wait_for_commits(TRANSACTIONS))
 }
 
-/// Returns the differences once every entry of these shards has had its effect.
-fn wait_for_effects(shards: &[LedgerDatabase], statements: &LedgerDatabase) -> Result<DifferenceCounts> {
-    let mut entries: Vec<Entry> = Vec::new();
+fn entries(shards: &[LedgerDatabase]) -> Result<Vec<Entry>> {
+    let mut entries = Vec::new();
     for shard in shards {
         entries.extend(shard.entries()?);
     }
-    retry("no effect is missing", || {
-        let differences = compare(&entries, &statements.effects()?);
-        ensure!(differences.missing == 0, "{differences:?}");
-        Ok(differences)
-    })
+    Ok(entries)
 }
 
-struct SpringWriter(DriverProcess);
-
-impl SpringWriter {
-    fn start(cluster: &NamesCluster, shards: &[LedgerDatabase]) -> Result<Self> {
-        let urls: Vec<_> = shards.iter().map(LedgerDatabase::tcp_url).collect();
-        let options = ServiceOptions {
-            database: urls[0],
-            group: PRODUCER_GROUP,
-            brokers: &cluster.brokers(),
-            name_servers: &cluster.name_servers(),
-            environment: &[("DRIVER_SHARDS", urls.join(" "))],
-        };
-        let command = SPRING_JDBC_SHARDINGSPHERE.driver(&options, TOPIC);
-        mq_bench::block_on(async { Ok(Self(DriverProcess::start(command).await)) })
-    }
-
-    fn run(&mut self, command: &str, key: &str) -> Result<String> {
-        mq_bench::block_on(async { Ok(self.0.run(command, key).await) })
-    }
-
-    /// Starts bookings on all shards, and returns their keys.
-    fn send_bookings(&mut self) -> Vec<String> {
-        let mut keys = Vec::new();
-        for number in 0..CONCURRENT_BOOKINGS {
-            let key = random::<i64>().to_string();
-            let account = || random_range::<u32, _>(0..ACCOUNTS_PER_SHARD) * SHARDS + number % SHARDS;
-            self.0.send(&random_booking("spring", account), &key);
-            keys.push(key);
-        }
-        keys
-    }
-
-    /// Ignores errors, because only the rows say what was committed.
-    fn wait_for(&mut self, keys: &[String]) -> Result<()> {
-        mq_bench::block_on(async {
-            for key in keys {
-                self.0.responses(key, 1).await;
-            }
-            Ok(())
-        })
-    }
-
-    /// Books on all shards until each of the given ones has committed this many further transactions.
-    fn commit_on_each(&mut self, shards: &[LedgerDatabase], transactions: usize) -> Result<()> {
-        let starts = shards.iter().map(|shard| shard.last_seq("entries")).collect::<Result<Vec<_>>>()?;
-        retry("each shard commits", || {
-            let keys = self.send_bookings();
-            self.wait_for(&keys)?;
-            for (shard, &seq) in shards.iter().zip(&starts) {
-                let committed = shard.transactions_after(seq)?;
-                ensure!(committed >= transactions, "{} has committed {committed} of {transactions}", shard.url());
-            }
-            Ok(())
-        })
-    }
+fn differences(entries: &[Entry], statements: &LedgerDatabase) -> Result<DifferenceCounts> {
+    let [differences] = settled_differences(|| Ok([compare(entries, &statements.effects()?)]))?;
+    Ok(differences)
 }

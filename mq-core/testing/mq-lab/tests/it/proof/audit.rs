@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mq_client::property::{ORDER_KEY, PART};
+use mq_client::property::PART;
 use mq_protocol::ids::LogOffset;
 use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
@@ -35,8 +35,11 @@ pub(crate) struct AuditedLogContents {
     ended: BTreeSet<u64>,
 }
 
-fn id_of(record: &StoredMessage) -> String {
-    record.message.property("UNIQ_KEY").unwrap_or_default().to_owned()
+/// Names the send of a half message. All sends of one outbox row share their unique key, so their markers name them.
+pub(crate) fn id_of(record: &StoredMessage) -> String {
+    let is_relayed = record.message.property(name::SDK_OUTBOX_TRANSACTION).is_some();
+    let property = if is_relayed { TRANSACTION_ID_PROPERTY } else { name::UNIQ_KEY };
+    record.message.property(property).unwrap_or_default().to_owned()
 }
 
 fn transaction_of(record: &StoredMessage) -> Option<TransactionId> {
@@ -209,7 +212,7 @@ impl Simulator {
         }
     }
 
-    /// Checks delays, the order of commits, and the outbox.
+    /// Checks delays, the order of commits, and that no order is published twice.
     fn audit_features(&self, view: &AuditedLogContents) {
         for record in view.visible.values().flatten() {
             let Some(due) = due(record) else { continue };
@@ -224,9 +227,6 @@ impl Simulator {
         }
         let orders = self.orders.committed();
         self.audit_commit_order(view, &orders.rows_in_commit_order);
-        if let Some((id, _)) = orders.waiting.iter().find(|(_, (_, properties))| properties.contains(ORDER_KEY)) {
-            self.violation("O", &format!("{id} waits in the outbox, and those behind it do not"));
-        }
         let mut published: BTreeMap<(&str, String), Vec<&StoredMessage>> = BTreeMap::new();
         for record in view.visible.values().chain(view.from_handlers.values()).flatten() {
             published.entry((&record.message.topic, order_of(record))).or_default().push(record);
@@ -289,6 +289,10 @@ impl Simulator {
         let pending = self.broker().coordinator.stats().pending_half_messages;
         if pending > 0 {
             self.violation("T1", &format!("{pending} half messages are forgotten"));
+        }
+        let outbox_rows = self.orders.committed().outbox_rows;
+        if outbox_rows > 0 {
+            self.violation("T4", &format!("{outbox_rows} rows stay in the outbox"));
         }
         let (mut messages, mut parked): (BTreeMap<String, Vec<&StoredMessage>>, BTreeSet<String>) = Default::default();
         for record in view.half_messages.values() {

@@ -16,7 +16,7 @@ use txn_coordinator::{
     EndResponse, HalfOffset, StoredHalf, Verdict, VerdictEffect, VerdictRejection, followers, make_half,
 };
 
-use super::audit::{AuditedLogContents, check_key};
+use super::audit::{AuditedLogContents, check_key, id_of};
 use super::features::TimerPlacementPolicy;
 use super::mutants::is_active;
 use super::points::{FaultPoint, ProcessRole};
@@ -236,6 +236,8 @@ impl Simulator {
         properties.set("UNIQ_KEY", unique_key.to_owned());
         properties.set("PGROUP", group.to_owned());
         properties.set("TRAN_MSG", "true");
+        // The padding of a large row would not fit into the small segments.
+        let body_bytes = sent.body().iter().take_while(|byte| **byte != 0).count();
         Message {
             topic: sent.topic().into(),
             queue_id: QUEUE,
@@ -247,7 +249,7 @@ impl Simulator {
             reconsume_times: 0,
             prepared_transaction_offset: LogOffset::ZERO,
             properties: properties.encode(),
-            body: sent.body().clone(),
+            body: sent.body().slice(..body_bytes),
         }
     }
 
@@ -342,7 +344,8 @@ impl Simulator {
 
     fn record_response(&mut self, request: &EndRequest, effect: VerdictEffect) {
         let (VerdictEffect::Decided(outcome) | VerdictEffect::Repeated(outcome)) = effect else { return };
-        let id = request.transaction_id.as_deref().unwrap_or_default().to_owned();
+        let half = self.broker().store.read(request.log_offset).expect("the log can be read");
+        let id = id_of(&half.expect("a half message with an outcome is durable"));
         let first = *self.facts.acknowledged_outcomes.entry(id.clone()).or_insert(outcome);
         if first != outcome {
             self.violation("T2", &format!("{id} was acknowledged as {first}, then as {outcome}"));

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use txn_sdk::simulation::{ObservedDatabase, ObservedTx, run_to_completion};
 use txn_sdk::{Inbox, TransactionId};
 
+use super::broker::{GROUP, TOPIC};
 use super::process::{DatabaseStepObserver, SimulatedProcess};
 
 pub(crate) type Database = ObservedDatabase<SqlitePool>;
@@ -41,8 +42,7 @@ pub(crate) struct CommittedDatabaseSnapshot {
     pub(crate) horizon: UnixMillis,
     /// True for the transaction's own marker, false for a tombstone.
     pub(crate) markers: BTreeMap<TransactionId, bool>,
-    /// Messages in the outbox: their transaction, topic and properties.
-    pub(crate) waiting: BTreeMap<TransactionId, (String, String)>,
+    pub(crate) outbox_rows: i64,
 }
 
 /// Creates a directory in memory, if the system has such a file system.
@@ -104,6 +104,16 @@ impl DatabaseFile {
         ObservedDatabase::new(pool(self.options.clone()), DatabaseStepObserver::new(process))
     }
 
+    /// Returns true if an open transaction holds the write lock.
+    pub(crate) fn is_locked(&self) -> bool {
+        let (reader, _) = &mut *self.reader.borrow_mut();
+        if run_to_completion(sqlx::query("BEGIN IMMEDIATE").execute(&mut *reader)).is_err() {
+            return true;
+        }
+        run_to_completion(sqlx::query("ROLLBACK").execute(&mut *reader)).expect("the lock is released");
+        false
+    }
+
     pub(crate) fn committed(&self) -> Ref<'_, CommittedDatabaseSnapshot> {
         {
             let (reader, seen) = &mut *self.reader.borrow_mut();
@@ -139,14 +149,7 @@ impl CommittedDatabaseSnapshot {
         let cleaned: Option<i64> =
             sqlx::query_scalar("SELECT max(horizon_ms) FROM checkback_cleaned").fetch_one(&mut *reader).await?;
         let horizon = UnixMillis(cleaned.unwrap_or_default());
-        let waiting: Vec<(Vec<u8>, String, Vec<u8>)> =
-            sqlx::query_as("SELECT tx_id, CAST(topic AS TEXT), properties FROM checkback_outbox")
-                .fetch_all(&mut *reader)
-                .await?;
-        let message = |(id, topic, properties): (Vec<u8>, String, Vec<u8>)| {
-            let properties = String::from_utf8_lossy(&properties).into_owned();
-            Some((TransactionId::try_from(&*id).ok()?, (topic, properties)))
-        };
+        let outbox_rows = sqlx::query_scalar("SELECT count(*) FROM checkback_outbox").fetch_one(&mut *reader).await?;
         let id = |(id, own): (Vec<u8>, bool)| Some((TransactionId::try_from(&*id).ok()?, own));
         *self = Self {
             version,
@@ -154,7 +157,7 @@ impl CommittedDatabaseSnapshot {
             rows: rows.iter().cloned().collect(),
             rows_in_commit_order: rows,
             markers: markers.into_iter().filter_map(id).collect(),
-            waiting: waiting.into_iter().filter_map(message).collect(),
+            outbox_rows,
         };
         Ok(())
     }
@@ -165,6 +168,18 @@ pub(crate) async fn insert(tx: &mut Tx, key: &str) -> Result<(), String> {
     let insert = async |connection: &mut SqliteConnection| {
         sqlx::query("INSERT INTO effects VALUES (?)").bind(key.to_owned()).execute(connection).await.map(drop)
     };
+    tx.effect(insert).await
+}
+
+/// Inserts an ordered message into the outbox, as another language does. The defaults of `id` and `created_ms` would differ
+/// between runs.
+pub(crate) async fn insert_message(tx: &mut Tx, key: &str, order_key: char, body: Vec<u8>) -> Result<(), String> {
+    const SQL: &str =
+        "INSERT INTO checkback_outbox (producer_group, topic, body, message_keys, order_key, id, created_ms)
+        VALUES (?, ?, ?, ?, ?, ?, 0)";
+    let query = sqlx::query(SQL).bind(GROUP).bind(TOPIC).bind(body);
+    let query = query.bind(key.to_owned()).bind(order_key.to_string()).bind(key.to_owned());
+    let insert = async move |connection: &mut SqliteConnection| query.execute(connection).await.map(drop);
     tx.effect(insert).await
 }
 

@@ -1,10 +1,9 @@
-//! The workload with the optional features of transactions: the outbox while the broker is unreachable, messages that
-//! handlers publish, a delay from the commit, the order of commits, and operators who resolve parked half messages.
+//! The workload with the optional features of transactions: messages that handlers publish, a delay from the commit, the
+//! order of commits, and operators who resolve parked half messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mq_client::{HalfReceipt, Verdict, property};
 use mq_protocol::ByteString;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::properties::name;
@@ -14,14 +13,10 @@ use mq_store::Clock;
 use txn_coordinator::{
     DelayedDeliveryPolicy, EndRequest, ParkedActionError, ParkedCopyState, Verdict as OperatorVerdict,
 };
-use txn_sdk::TransactionId;
-use txn_sdk::simulation::BackgroundTasks;
 
 use super::broker::QUEUE;
-use super::database::DatabaseFile;
 use super::mutants::is_active;
 use super::orders::TransactionScenario;
-use super::points::{ProcessRole, WorkloadKind};
 use super::simulator::{ProcessKilledError, Simulator};
 
 /// The topic on which a consumer announces the packets that it has issued.
@@ -31,12 +26,9 @@ pub(crate) const PACKETS_GROUP: &str = "red-packet";
 pub(crate) const DELAY: Duration = Duration::from_secs(60);
 /// Shorter than the time before the first checkback.
 const SLOW: Duration = Duration::from_secs(5);
-/// Batches of the outbox that a relay may take in a row.
-const BATCHES: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct TxnScenarioState {
-    pub(crate) broker_is_unreachable: bool,
     /// The next order is delayed between its half message and its begin.
     is_slow: bool,
     /// Another caller's order, which overtakes the next one before its begin.
@@ -46,9 +38,6 @@ pub(crate) struct TxnScenarioState {
     pub(crate) unread: Vec<EndRequest>,
     /// When the rows of an order were committed.
     pub(crate) paid_at: BTreeMap<String, UnixMillis>,
-    /// The contents of an outbox when its relay read it.
-    relayed_from: BTreeMap<TransactionId, String>,
-    relays: bool,
     /// How often operators resumed each transaction.
     pub(crate) resumed: BTreeMap<String, u32>,
 }
@@ -82,20 +71,8 @@ impl Simulator {
         self.facts.features.is_slow = true;
         self.submit_order(order("later"), TransactionScenario::PaysLater).await;
         self.facts.features.is_slow = false;
-
-        self.facts.features.broker_is_unreachable = true;
-        self.submit_order(order("away-1"), TransactionScenario::Pays).await;
-        self.submit_order(order("away-2"), TransactionScenario::CallerCommits).await;
-        self.submit_order(order("away-3"), TransactionScenario::Pays).await;
-        self.submit_order(order("away-4@x"), TransactionScenario::Pays).await;
-        self.facts.features.broker_is_unreachable = false;
-        self.pass_time(Duration::from_secs(2)).await;
-        self.submit_order(order("back"), TransactionScenario::Pays).await;
-
-        // One delivery comes while the handler's producer cannot reach the broker.
-        self.facts.features.broker_is_unreachable = self.plan.seed.is_multiple_of(2);
+        self.submit_order(order("plain"), TransactionScenario::Pays).await;
         self.consume().await;
-        self.facts.features.broker_is_unreachable = false;
         self.send_orphan().await;
         for seconds in [20, 20, 140] {
             self.pass_time(Duration::from_secs(seconds)).await;
@@ -120,74 +97,12 @@ impl Simulator {
         self.facts.order = first;
     }
 
-    /// Runs the background work of the services and the broker.
-    pub(crate) async fn tick_features(&mut self) {
+    /// Notes the time of new commits, and plays the broker's timers.
+    pub(crate) fn tick_features(&mut self) {
         for order in &self.orders.committed().rows {
             self.facts.features.paid_at.entry(order.clone()).or_insert(self.clock.now());
         }
-        self.relay(ProcessRole::Service).await;
-        self.relay(ProcessRole::Consumer).await;
         let _ = self.deliver_due();
-    }
-
-    pub(crate) fn beside(&self, actor: ProcessRole) -> Option<BackgroundTasks> {
-        match actor {
-            ProcessRole::Service => self.service.as_ref()?.beside.clone(),
-            _ => self.consumer.as_ref()?.sender.as_ref()?.beside.clone(),
-        }
-    }
-
-    pub(crate) fn outboxes_are_empty(&self) -> bool {
-        let is_empty = |file: &DatabaseFile| file.committed().waiting.is_empty();
-        is_empty(&self.orders) && is_empty(&self.packets)
-    }
-
-    fn database_of(&self, actor: ProcessRole) -> &DatabaseFile {
-        if actor == ProcessRole::Service { &self.orders } else { &self.packets }
-    }
-
-    pub(crate) async fn relay(&mut self, actor: ProcessRole) {
-        if std::mem::replace(&mut self.facts.features.relays, true) {
-            // One task does this, and it is already running.
-            return;
-        }
-        for _ in 0..BATCHES {
-            let waiting = self.database_of(actor).committed().waiting.clone();
-            let Some(beside) = self.beside(actor).filter(|_| !waiting.is_empty()) else { break };
-            self.note(format!("{actor:?} relays {}", waiting.len()));
-            self.facts.features.relayed_from = waiting.into_iter().map(|(id, (topic, _))| (id, topic)).collect();
-            let relays = Box::pin(self.drive(actor, async move { beside.run_relay().await }));
-            if !matches!(relays.await, Some(Ok(true))) {
-                break;
-            }
-        }
-        self.facts.features.relays = false;
-        self.let_tasks_run_boxed().await;
-    }
-
-    async fn let_tasks_run_boxed(&mut self) {
-        Box::pin(self.let_tasks_run()).await;
-    }
-
-    /// Checks that a relay publishes the older messages of a topic first.
-    pub(crate) fn assert_outbox_order(&self, actor: ProcessRole, half: &HalfReceipt, verdict: Verdict) {
-        let ends = verdict == Verdict::Commit && self.plan.workload == WorkloadKind::Features;
-        let Some(id) = self.outbox_id(half).filter(|_| ends) else { return };
-        let still = &self.database_of(actor).committed().waiting;
-        let older = self
-            .facts
-            .features
-            .relayed_from
-            .iter()
-            .find(|(older, topic)| **older < id && ***topic == *half.topic && still.contains_key(older));
-        if let Some((older, _)) = older {
-            self.violation("O", &format!("{id} leaves the outbox before {older}"));
-        }
-    }
-
-    fn outbox_id(&self, half: &HalfReceipt) -> Option<TransactionId> {
-        let record = self.broker().store.read(half.log_offset).ok()??;
-        record.message.property(property::SDK_OUTBOX_TRANSACTION)?.parse().ok()
     }
 
     /// The delivery time of the next delayed message.

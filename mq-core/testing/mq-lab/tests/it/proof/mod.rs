@@ -14,6 +14,7 @@ mod database;
 mod features;
 pub(crate) mod mutants;
 mod orders;
+mod outbox;
 mod points;
 mod process;
 mod publishing;

@@ -5,9 +5,12 @@ use mq_client::Message;
 use txn_sdk::{CommitError, TxnError, simulation};
 
 use super::broker::TOPIC;
-use super::database::{Database, execute, insert, lose_transaction};
+use super::database::{Database, execute, insert, insert_message, lose_transaction};
 use super::features::DELAY;
 use super::simulator::Producer;
+
+/// The outbox's limit for a body, which is also the relay's limit for a batch.
+const MAX_BODY_BYTES: usize = 4 << 20;
 
 /// What a caller does in its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +37,8 @@ pub(crate) enum TransactionScenario {
     CallerRollsBack,
     /// Publishes twice in a transaction of its own, undoes the first time with a savepoint, and commits.
     CallerUndoesSavepoint,
+    /// Inserts an ordered row into the outbox without the SDK. Its body is padded with zeros, so that it fills a batch.
+    InsertsLargeRow,
 }
 
 /// What a caller reports if its order is not committed.
@@ -108,6 +113,7 @@ impl TransactionScenario {
             Self::CallerCommits | Self::CallerRollsBack | Self::CallerUndoesSavepoint => {
                 self.with_own_transaction(&producer, &database, &order).await
             }
+            Self::InsertsLargeRow => insert_large_row(&database, &order).await,
         }
     }
 
@@ -170,4 +176,15 @@ impl TransactionScenario {
         published?;
         Ok(())
     }
+}
+
+async fn insert_large_row(database: &Database, order: &str) -> OrderResult {
+    let text = format!("{order:?}");
+    let mut body = vec![0; MAX_BODY_BYTES];
+    body[..text.len()].copy_from_slice(text.as_bytes());
+    let mut tx = simulation::begin(database, None).await?;
+    insert(&mut tx, order).await?;
+    insert_message(&mut tx, order, order_key(order).expect("the order names a key"), body).await?;
+    tx.commit().await?;
+    Ok(())
 }

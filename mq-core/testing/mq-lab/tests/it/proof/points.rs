@@ -10,6 +10,8 @@ pub(crate) enum ProcessRole {
     Service,
     Broker,
     Consumer,
+    /// A relay beside the one in the service. It passes the points of a service.
+    Relay,
 }
 
 macro_rules! points {
@@ -90,16 +92,19 @@ pub(crate) enum WorkloadKind {
     Basic,
     /// Like `Basic`, with maintenance tasks that follow the clock, which may jump.
     ClockJumps,
-    /// The optional features: the outbox, publishing handlers, delays, commit order and operators.
+    /// The optional features: publishing handlers, delays, commit order and operators.
     Features,
     /// Each way to publish, in the SDK's transactions and in the caller's own.
     Publishing,
     /// Ordered messages from two instances, with lost commits and a parked predecessor.
     CommitOrder,
+    /// Plain and ordered rows of the outbox, and two relays without a lease.
+    Outbox,
 }
 
 impl WorkloadKind {
-    const ALL: [Self; 5] = [Self::Basic, Self::ClockJumps, Self::Features, Self::Publishing, Self::CommitOrder];
+    const ALL: [Self; 6] =
+        [Self::Basic, Self::ClockJumps, Self::Features, Self::Publishing, Self::CommitOrder, Self::Outbox];
 }
 
 /// A fault at the point's visit of this number (from 0), counted since the previous fault.

@@ -119,8 +119,9 @@ impl DatabaseStepObserver {
     fn point(&self, step: TransactionStep) -> Option<FaultPoint> {
         Some(match (self.process.actor, step) {
             (ProcessRole::Service, TransactionStep::Begin) => FaultPoint::TxBegun,
+            (_, TransactionStep::OutboxDelete) => FaultPoint::TxBegun,
             (_, TransactionStep::Marker) => FaultPoint::MarkerWritten,
-            (ProcessRole::Service, TransactionStep::Commit) => FaultPoint::Committed,
+            (ProcessRole::Service | ProcessRole::Relay, TransactionStep::Commit) => FaultPoint::Committed,
             (ProcessRole::Consumer, TransactionStep::InboxRow) => FaultPoint::InboxRow,
             (ProcessRole::Consumer, TransactionStep::Effect) => FaultPoint::EffectWritten,
             (ProcessRole::Consumer, TransactionStep::Commit) => FaultPoint::EffectCommitted,

@@ -7,7 +7,8 @@ use mq_client::{CheckResponse, HalfReceipt, Message, MessageQueue, ReceivedMessa
 use mq_protocol::properties::{Properties, name};
 use mq_protocol::record::StoredMessage;
 use txn_coordinator::DueCheck;
-use txn_sdk::{MarkerOptions, OutboxOptions, TxnProducer};
+use txn_sdk::simulation::BackgroundTasks;
+use txn_sdk::{MarkerOptions, PublishMode, TxnProducer};
 
 use super::broker::{GROUP, TOPIC};
 use super::database::Database;
@@ -48,10 +49,10 @@ impl Simulator {
             retention: MARKER_RETENTION,
             ..Default::default()
         };
-        let outbox = (self.plan.workload == WorkloadKind::Features).then(OutboxOptions::default);
+        let mode =
+            if self.plan.workload == WorkloadKind::Outbox { PublishMode::Outbox } else { PublishMode::HalfMessages };
         let topics = [topic];
-        let starts =
-            TxnProducer::simulated(Arc::new(process.clone()), group, &topics, database.clone(), options, outbox);
+        let starts = TxnProducer::simulated(Arc::new(process.clone()), group, &topics, database.clone(), options, mode);
         let producer = self.start(starts).await;
         let beside = (self.plan.workload != WorkloadKind::Basic).then(|| producer.background_tasks());
         ServiceInstance { process, database, producer, beside }
@@ -136,12 +137,17 @@ impl Simulator {
         message: &Message,
     ) -> Result<Result<HalfReceipt, RequestFailure>, ProcessKilledError> {
         self.leave_as(actor, FaultPoint::BeforeHalf)?;
-        if self.facts.features.broker_is_unreachable {
-            return Ok(Err(RequestFailure::Rejected));
+        let property = |name: &str| message.properties().get(name).map(ToString::to_string);
+        if let Some(key) = self.facts.loses_half.take_if(|key| property(name::KEYS).as_deref() == Some(key.as_str())) {
+            self.note(format!("the half message of {key} is lost"));
+            return Ok(Err(RequestFailure::Lost));
         }
-        let (group, unique_key) = (group_of(actor), self.next_unique_key());
+        let group = group_of(actor);
+        let unique_key = property(name::UNIQ_KEY).unwrap_or_else(|| self.next_unique_key());
         let receives = async |simulator: &mut Self| simulator.receive_half(group, message, &unique_key).await;
-        self.exchange(actor, [FaultPoint::HalfSent, FaultPoint::HalfAcked], receives).await
+        let response = self.exchange(actor, [FaultPoint::HalfSent, FaultPoint::HalfAcked], receives).await?;
+        Box::pin(self.pause_relay(actor)).await;
+        Ok(response)
     }
 
     pub(crate) async fn end_from(
@@ -154,7 +160,6 @@ impl Simulator {
             self.note(format!("the END of {} is lost", half.message_id));
             return Ok(Err(RequestFailure::Lost));
         }
-        self.assert_outbox_order(actor, half, verdict);
         let receives = async |simulator: &mut Self| simulator.receive_end(half, verdict).await;
         self.exchange(actor, [FaultPoint::EndSent, FaultPoint::EndAcked], receives).await
     }
@@ -192,13 +197,22 @@ impl Simulator {
 
     /// Returns the running producer that handles a group's checks.
     pub(crate) fn checker_for(&self, group: &str) -> Option<(ProcessRole, Producer)> {
-        match group {
-            GROUP => self.service.as_ref().map(|service| (ProcessRole::Service, service.producer.clone())),
-            _ => self
-                .consumer
-                .as_ref()
-                .and_then(|it| Some((ProcessRole::Consumer, it.sender.as_ref()?.producer.clone()))),
+        let actors: &[ProcessRole] =
+            if group == GROUP { &[ProcessRole::Service, ProcessRole::Relay] } else { &[ProcessRole::Consumer] };
+        actors.iter().find_map(|&actor| Some((actor, self.sender_of(actor)?.producer.clone())))
+    }
+
+    fn sender_of(&self, actor: ProcessRole) -> Option<&ServiceInstance> {
+        match actor {
+            ProcessRole::Service => self.service.as_ref(),
+            ProcessRole::Relay => self.relay.as_ref(),
+            ProcessRole::Consumer => self.consumer.as_ref()?.sender.as_ref(),
+            ProcessRole::Broker => None,
         }
+    }
+
+    pub(crate) fn beside(&self, actor: ProcessRole) -> Option<BackgroundTasks> {
+        self.sender_of(actor)?.beside.clone()
     }
 
     async fn respond_to_check(&mut self, check: &DueCheck) -> Result<(), ProcessKilledError> {

@@ -36,15 +36,17 @@ impl Simulator {
                 WorkloadKind::Features => self.features_round(round).await,
                 WorkloadKind::Publishing => self.publishing_round(round).await,
                 WorkloadKind::CommitOrder => self.commit_order_round(round).await,
+                WorkloadKind::Outbox => self.outbox_round(round).await,
                 _ => self.basic_round(round).await,
             }
         }
         for _ in 0..MAX_SETTLE_STEPS {
+            self.run_relays().await;
             self.pass_time(Duration::from_secs(30)).await;
             self.consume().await;
             if self.broker().coordinator.stats().pending_half_messages == 0
                 && self.is_drained()
-                && self.outboxes_are_empty()
+                && self.orders.committed().outbox_rows == 0
             {
                 break;
             }
@@ -176,6 +178,16 @@ pub(crate) fn commit_order_plans() -> impl Iterator<Item = FaultPlan> {
     at_append.into_iter().chain(others.into_iter().step_by(7)).chain(pairs.step_by(3))
 }
 
+/// Every fault at each step of the writers and the relays. The cancellations and the faults of the other processes are thinned
+/// out, because the other workloads cover their code.
+pub(crate) fn outbox_singles() -> impl Iterator<Item = FaultPlan> {
+    let (at_sender, others): (Vec<_>, Vec<_>) = singles_at_each_visit(WorkloadKind::Outbox).partition(|plan| {
+        let ScheduledFault { point, kind, .. } = plan.faults[0];
+        point <= FaultPoint::EndAcked && FaultKind::ALL.contains(&kind)
+    });
+    at_sender.into_iter().chain(others.into_iter().step_by(11))
+}
+
 /// The clock jumps at each point: that of the broker, of the services, or of all.
 pub(crate) fn clock_jumps() -> impl Iterator<Item = FaultPlan> {
     let visits = visits(WorkloadKind::ClockJumps);
@@ -190,8 +202,10 @@ pub(crate) fn clock_jumps() -> impl Iterator<Item = FaultPlan> {
 /// A crash at each point, and a second one at each point during or after the recovery.
 pub(crate) fn pairs(workload: WorkloadKind, seeds: Range<u64>) -> impl Iterator<Item = FaultPlan> {
     let visits = visits(workload);
-    let max_visits =
-        if matches!(workload, WorkloadKind::Publishing | WorkloadKind::CommitOrder) { u32::MAX } else { MAX_VISITS };
+    let max_visits = match workload {
+        WorkloadKind::Publishing | WorkloadKind::CommitOrder | WorkloadKind::Outbox => u32::MAX,
+        _ => MAX_VISITS,
+    };
     let ordered = FaultPoint::ALL.into_iter().flat_map(|first| FaultPoint::ALL.map(|second| (first, second)));
     ordered.enumerate().flat_map(move |(number, (first, second))| {
         let visits = u64::from(visits[&first].min(max_visits));
@@ -243,10 +257,10 @@ fn every_pair_of_crashes_keeps_every_invariant() {
 }
 
 #[test]
-fn outbox_publishing_handlers_delays_and_order_keep_every_invariant() {
+fn publishing_handlers_delays_and_order_keep_every_invariant() {
     let singles = check_sample(|| Box::new(spread_singles(WorkloadKind::Features)), 1);
     let pairs = check_sample(|| Box::new(pairs(WorkloadKind::Features, 0..seeds() / 2)), 1);
-    let days = "with outbox, publishing handlers, delays, order and operators";
+    let days = "with publishing handlers, delays, order and operators";
     show(&format!("{days}: {} singles ({singles}), pairs ({pairs})", FaultPoint::ALL.len() * FaultKind::ALL.len()));
 }
 
@@ -267,6 +281,18 @@ fn each_way_to_publish_survives_every_pair_of_crashes() {
 fn messages_of_a_key_keep_the_order_of_their_database_commits() {
     let runs = check_sample(|| Box::new(commit_order_plans()), 1);
     show(&format!("commit order on two instances: singles, cancellations and pairs ({runs})"));
+}
+
+#[test]
+fn two_relays_without_a_lease_survive_every_single_fault() {
+    let runs = check_sample(|| Box::new(outbox_singles()), 1);
+    show(&format!("the outbox with two relays: singles ({runs})"));
+}
+
+#[test]
+fn two_relays_without_a_lease_survive_every_pair_of_crashes() {
+    let runs = check_sample(|| Box::new(pairs(WorkloadKind::Outbox, 0..seeds() / 2)), 1);
+    show(&format!("the outbox with two relays: pairs ({runs})"));
 }
 
 #[test]
@@ -298,6 +324,7 @@ fn two_runs_of_a_plan_are_equal() {
             .chain(spread_singles(WorkloadKind::Features).step_by(149))
             .chain(singles_at_each_visit(WorkloadKind::Publishing).step_by(499))
             .chain(commit_order_plans().step_by(293))
+            .chain(outbox_singles().step_by(293))
             .chain(clock_jumps().step_by(67))
         {
             let [first, second] = [0, 1].map(|_| check_plan(&plan, 3).history);

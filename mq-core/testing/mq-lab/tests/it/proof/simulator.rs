@@ -32,6 +32,7 @@ use super::broker::BrokerInstance;
 use super::consumer::ConsumerInstance;
 use super::database::{Database, DatabaseFile, directory};
 use super::features::TxnScenarioState;
+use super::outbox::RelayPause;
 use super::points::{FaultKind, FaultPlan, FaultPoint, ProcessRole, WorkloadKind};
 use super::process::{PendingRequest, SimulatedProcess, SimulatorRequest, SimulatorResponse};
 
@@ -69,6 +70,8 @@ pub(crate) struct Simulator {
     pub(crate) service: Option<ServiceInstance>,
     /// A second instance on the same database, which waits for its turn.
     pub(crate) paused_service: Option<ServiceInstance>,
+    /// A process that only relays the service's outbox, and responds to checks while the service is down.
+    pub(crate) relay: Option<ServiceInstance>,
     pub(crate) packets: DatabaseFile,
     pub(crate) consumer: Option<ConsumerInstance>,
     pub(crate) facts: InvariantObservations,
@@ -84,7 +87,7 @@ pub(crate) struct Simulator {
     /// Drops the future of the last order or delivery, if that is still running.
     cancellable: Option<AbortHandle>,
     /// Measured on the monotonic clock.
-    down_until: [Duration; 3],
+    down_until: [Duration; 4],
     /// How far the services' wall clock is ahead of the broker's.
     pub(crate) services_ahead_ms: i64,
     processes: u64,
@@ -125,6 +128,10 @@ pub(crate) struct InvariantObservations {
     pub(crate) loses_end: bool,
     /// The workload loses each commit verdict on the way, also in the response to a check.
     pub(crate) loses_commits: bool,
+    /// The workload loses the next half message with this key on the way.
+    pub(crate) loses_half: Option<String>,
+    /// This relay pauses after its next half messages.
+    pub(crate) relay_pause: Option<(ProcessRole, RelayPause)>,
     pub(crate) features: TxnScenarioState,
 }
 
@@ -146,6 +153,7 @@ impl Simulator {
             orders: DatabaseFile::new(&directory.path().join("orders")),
             service: None,
             paused_service: None,
+            relay: None,
             packets: DatabaseFile::new(&directory.path().join("packets")),
             consumer: None,
             facts: InvariantObservations::default(),
@@ -156,7 +164,7 @@ impl Simulator {
             dies_after: None,
             cancels_after: None,
             cancellable: None,
-            down_until: [Duration::ZERO; 3],
+            down_until: [Duration::ZERO; 4],
             services_ahead_ms: 0,
             processes: 0,
             starting: false,
@@ -188,6 +196,7 @@ impl Simulator {
         match actor {
             ProcessRole::Service => self.service.as_ref().map_or(0, |service| service.process.number),
             ProcessRole::Consumer => self.consumer.as_ref().map_or(0, |consumer| consumer.process.number),
+            ProcessRole::Relay => self.relay.as_ref().map_or(0, |relay| relay.process.number),
             ProcessRole::Broker => self.broker_starts,
         }
     }
@@ -202,7 +211,7 @@ impl Simulator {
         self.enter_as(point.actor(), point).await
     }
 
-    /// Like `enter`, for a point that other actors pass, too: consumers send half messages.
+    /// Like `enter`, for a point that other actors pass, too: consumers and relays send half messages.
     pub(crate) async fn enter_as(
         &mut self,
         actor: ProcessRole,
@@ -284,8 +293,9 @@ impl Simulator {
         self.note(format!("{actor:?} dies, for {seconds} s"));
         self.down_until[actor as usize] = self.clock.uptime() + Duration::from_secs(seconds);
         match actor {
-            ProcessRole::Service => {
-                let service = self.service.take().expect("the process was running");
+            ProcessRole::Service | ProcessRole::Relay => {
+                let instance = if actor == ProcessRole::Relay { &mut self.relay } else { &mut self.service };
+                let service = instance.take().expect("the process was running");
                 service.database.crash();
                 self.dead.push(Box::new(service));
             }
@@ -308,6 +318,9 @@ impl Simulator {
         }
         if self.consumer.is_none() && self.may_start(ProcessRole::Consumer) {
             self.start_consumer().await;
+        }
+        if self.plan.workload == WorkloadKind::Outbox && self.relay.is_none() && self.may_start(ProcessRole::Relay) {
+            Box::pin(self.start_relay()).await;
         }
     }
 
@@ -423,7 +436,11 @@ impl Simulator {
     /// Gives an actor's current work to it, or to another instance, a second time.
     pub(crate) async fn repeat_current_work(&mut self, actor: ProcessRole) {
         match actor {
-            ProcessRole::Service => Box::pin(self.retry_order()).await,
+            ProcessRole::Service => {
+                Box::pin(self.retry_order()).await;
+                Box::pin(self.run_other_relay(actor)).await;
+            }
+            ProcessRole::Relay => Box::pin(self.run_other_relay(actor)).await,
             _ => Box::pin(self.redeliver_elsewhere()).await,
         }
     }
@@ -437,7 +454,7 @@ impl Simulator {
             self.run_watcher_fence().await;
             self.tick().await;
             if self.plan.workload == WorkloadKind::Features {
-                self.tick_features().await;
+                self.tick_features();
             }
             let left = until.saturating_sub(self.clock.uptime());
             if left.is_zero() {

@@ -1,4 +1,4 @@
-"""The application of gunicorn and Celery. The parent publishes on import, so its worker inherits a connection."""
+"""The application of gunicorn and Celery. The parent publishes on import, before it forks its worker."""
 
 import os
 

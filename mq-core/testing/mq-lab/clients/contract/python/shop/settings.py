@@ -1,15 +1,29 @@
 """The driver passes its flags in the environment, so that its child processes get them too."""
 
 import os
+from urllib.parse import unquote, urlsplit
 
-from psycopg.conninfo import conninfo_to_dict
+import pymysql
+
+pymysql.install_as_MySQLdb()
+
+BACKENDS = {
+    "postgres": ("postgresql", {"sslmode": "disable"}),
+    "mysql": ("mysql", {"ssl_disabled": True}),
+    "sqlite": ("sqlite3", {}),
+}
 
 
 def database_settings(url, atomic_requests):
-    options = conninfo_to_dict(url, sslmode="disable")
+    parts = urlsplit(url)
+    backend, options = BACKENDS[parts.scheme]
     return {
-        "ENGINE": "django.db.backends.postgresql",
-        "NAME": options.pop("dbname"),
+        "ENGINE": f"django.db.backends.{backend}",
+        "NAME": parts.path.removeprefix("/"),
+        "HOST": parts.hostname or "",
+        "PORT": parts.port or "",
+        "USER": unquote(parts.username or ""),
+        "PASSWORD": unquote(parts.password or ""),
         "OPTIONS": options,
         "ATOMIC_REQUESTS": atomic_requests,
     }

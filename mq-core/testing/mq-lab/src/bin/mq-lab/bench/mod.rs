@@ -44,7 +44,7 @@ enum BenchSubcommand {
     /// Runs the consumer that `inbox` and `expiry` measure.
     #[command(hide = true)]
     InboxService(inbox::service::InboxServiceBenchOptions),
-    /// Measures a Spring service with our starter, checker and broker beside the official producer on Apache's, with its goals.
+    /// Measures a Python and a Spring service beside an older build and Apache's producer, and the relay alone, with their goals.
     Languages(languages::LanguagesBenchOptions),
     /// Measures how closely five consumers keep the rate of their group while one is killed, with its goals.
     Rate(rate::RateBenchOptions),

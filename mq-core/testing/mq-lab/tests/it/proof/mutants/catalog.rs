@@ -39,6 +39,10 @@ impl Mutant {
     const fn publishing(self) -> Self {
         Self { workload: WorkloadKind::Publishing, ..self }
     }
+
+    const fn outbox(self) -> Self {
+        Self { workload: WorkloadKind::Outbox, ..self }
+    }
 }
 
 const DRIVER: &str = "txn/txn-coordinator/src/driver.rs";
@@ -57,7 +61,8 @@ const INBOX: &str = "txn/txn-sdk/src/consumer/admission.rs";
 const MARKER: &str = "txn/txn-sdk/src/marker/mod.rs";
 const ORDER: &str = "txn/txn-sdk/src/producer/order.rs";
 const PUBLICATION: &str = "txn/txn-sdk/src/producer/publication.rs";
-const RELAY: &str = "txn/txn-sdk/src/producer/relay.rs";
+const RELAY: &str = "txn/txn-sdk/src/producer/relay/mod.rs";
+const RELAY_BATCH: &str = "txn/txn-sdk/src/producer/relay/batch.rs";
 const TRANSACTION: &str = "txn/txn-sdk/src/producer/transaction.rs";
 const USER_TRANSACTION: &str = "txn/txn-sdk/src/database/user_transaction.rs";
 const WATCHER: &str = "txn/txn-sdk/src/producer/watcher.rs";
@@ -173,17 +178,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
         TRANSACTION,
         "try_join_all(publications.iter_mut()",
         "CODE.filter(|_| !MUTANT)",
+    ), edit(
+        PUBLICATION,
+        "_ => unreachable!(",
+        "_ if MUTANT => (PublishReceipt { transaction_id: self.id, message_id: String::new() }, None), CODE",
     )]).publishing(),
     mutant("MarkerBeforeGuard", &[edit(
         USER_TRANSACTION,
-        "statements.extend_from_slice(last);",
-        "CODE if MUTANT { statements.rotate_left(1); }",
+        "[&guard, last, &select_primary].concat()",
+        "if MUTANT { [last, guard.as_slice(), select_primary.as_slice()].concat() } else { CODE }",
     )]).publishing(),
     mutant("MarkerBeforeHalf", &[edit(
         CALLER,
         "publication.prepare(publication.wait_limit()).await?;",
         "if MUTANT {
-            let sql = writes::statements(tx.engine(), &publication.writes(true)).join(\"; \");
+            let sql = writes::statements(tx.engine(), publication.write(true).as_slice()).join(\"; \");
             tx.run_script(sql).await.map_err(TxnError::Database)?;
             publication.set_written();
         }
@@ -211,7 +220,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "for (id, state) in with_timeout(self.markers.confirmed_states(&due)).await? {",
         "let mut states = with_timeout(self.markers.confirmed_states(&due)).await?;
         if MUTANT {
-            states = due.iter().map(|id| (*id, MarkerRow::COMMITTED.state)).collect();
+            states = due.iter().map(|id| (*id, decision::MarkerState::COMMITTED)).collect();
         }
         for (id, state) in states {",
     )]).publishing(),
@@ -291,35 +300,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }
         CODE",
     )]).features(),
-    mutant("OutboxedIsCommitted", &[edit(
-        DECISION,
-        "(COMMITTED, MODE_OUTBOX) | (TOMBSTONE, _) => Verdict::Rollback,",
-        "(COMMITTED, MODE_OUTBOX) if MUTANT => Verdict::Commit, CODE",
-    )]).features().near(FaultPoint::HalfAcked),
-    mutant("OrderedWaits", &[edit(
-        PUBLICATION,
-        "messages.iter().any(order::is_ordered)",
-        "CODE && !(MUTANT && shared.outbox.as_ref().is_some_and(|outbox| outbox.is_broker_down()))",
-    )]).features(),
-    mutant("RelayKeepsRow", &[edit(
-        RELAY,
-        "if !tables::outbox::delete(&mut tx, &row.id).await? {",
-        "if !MUTANT && !tables::outbox::delete(&mut tx, &row.id).await? {",
-    )]).features(),
+
+    mutant("RelayIgnoresDeleteCount", &[edit(
+        RELAY_BATCH,
+        "if !tables::outbox::delete(tx, &Vec::from_iter(rows.iter().map(|row| &row.row))).await?",
+        "CODE && !MUTANT",
+    )]).outbox(),
     mutant("RelayWithoutMarker", &[edit(
-        RELAY,
-        "match tx.run_script(insert_markers)",
-        "let insert_markers = if MUTANT { \"SELECT 1\".to_owned() } else { insert_markers }; CODE",
-    )]).features(),
+        RELAY_BATCH,
+        "tx.run_script(sql)",
+        "tx.run_script(if MUTANT { \"SELECT 1\".to_owned() } else { sql })",
+    )]).outbox(),
     mutant("RelayEndsEarly", &[edit(
-        RELAY,
-        "let commit_outcome = marker::commit_outcome(replication.confirm_commit(tx.commit().await).await);",
+        RELAY_BATCH,
+        "let outcome = marker::commit_outcome(",
         "if MUTANT {
-            for half in &mut taken {
-                half.end(mq_client::Verdict::Commit).await;
+            for half in &mut halves {
+                half.end(Verdict::Commit).await;
             }
         }
         CODE",
-    )]).features(),
-    mutant("RelayUnordered", &[edit(DECISION, "_ if stopped => RelayAction::Wait,", "_ if stopped && !MUTANT => RelayAction::Wait,")]).features().near(FaultPoint::HalfSent),
+    )]).outbox(),
+    mutant("RelayIgnoresTombstone", &[edit(RELAY_BATCH, "Ok(true) => {}", "CODE Err(SqlCommitError::Fenced(_)) if MUTANT => {}")]).outbox(),
+    mutant("RelayContinuesKey", &[edit(RELAY_BATCH, "_ if key.as_ref()", "_ if !MUTANT && key.as_ref()")]).outbox(),
+    mutant("RelayContinuesListing", &[edit(RELAY, "result.published == batch.len()", "MUTANT || CODE")]).outbox(),
 ];

@@ -13,7 +13,7 @@ use mq_testkit::process::workspace;
 
 use super::points::{FaultPlan, FaultPoint, WorkloadKind};
 use super::simulation::{
-    commit_order_plans, on_large_stack, pairs, run_plan, singles, singles_at_each_visit, spread_singles,
+    commit_order_plans, on_large_stack, outbox_singles, pairs, run_plan, singles, singles_at_each_visit, spread_singles,
 };
 use catalog::{MUTANTS, Mutant};
 
@@ -59,6 +59,7 @@ impl Mutant {
                 WorkloadKind::Features => spread_singles(self.workload).collect(),
                 WorkloadKind::Publishing => singles_at_each_visit(self.workload).collect(),
                 WorkloadKind::CommitOrder => commit_order_plans().collect(),
+                WorkloadKind::Outbox => outbox_singles().collect(),
                 _ => singles().chain(pairs(WorkloadKind::Basic, 0..1)).collect(),
             };
             plans.sort_by_key(|plan| plan.faults.front().is_some_and(|fault| !is_near(fault.point)));

@@ -2,6 +2,8 @@
 //! the same work. A proxy causes network faults. The remaining faults are listed with the reason why they cannot be
 //! played.
 
+use txn_sdk::PublishMode;
+
 use super::proxy::{FrameSource, ProxyFault, ProxyFaultRule, ProxyTarget};
 use crate::proof::points::{FaultKind, FaultPoint, ProcessRole};
 use FaultKind::{CrashAfter as After, CrashBefore as Before, Delay, Duplicate, Error};
@@ -15,6 +17,7 @@ const OVERLAP_MS: u32 = 1200;
 #[derive(Clone, Debug)]
 pub(super) struct FaultCase {
     pub(super) actor: ProcessRole,
+    pub(super) mode: PublishMode,
     /// The failpoints of each successive process of the actor.
     pub(super) incarnations: Vec<String>,
     pub(super) network: Option<(ProxyTarget, ProxyFaultRule)>,
@@ -35,7 +38,8 @@ impl FaultCase {
         let network = self.network.iter().map(|(through, rule)| format!("{through:?} {rule}"));
         let second = self.twice.then(|| "and another one".to_owned());
         let incarnations = self.incarnations.iter().filter(|incarnation| !incarnation.is_empty()).cloned();
-        incarnations.chain(network).chain(second).collect::<Vec<_>>().join(", ")
+        let outbox = (self.mode == PublishMode::Outbox).then(|| "with the outbox".to_owned());
+        incarnations.chain(network).chain(second).chain(outbox).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -127,6 +131,17 @@ const CRASH_SITES: &[CrashFaultCase] = {
     ]
 };
 
+/// The sites of the relay in a service with the outbox.
+const RELAY_CRASH_SITES: &[CrashFaultCase] = {
+    use FaultPoint::*;
+    use ProcessRole::Service;
+    &[
+        crash(Service, &["txn-half-sent=1*off->return"], &[(HalfSent, After)]),
+        crash(Service, &["outbox-after-half=return"], &[(HalfAcked, After), (TxBegun, Before)]),
+        crash(Service, &["outbox-between-commit-and-end=return"], &[(Committed, After), (EndSent, Before)]),
+    ]
+};
+
 const fn rule(
     from: FrameSource,
     after: &'static str,
@@ -144,6 +159,21 @@ struct NetworkFaultCase {
     singles: &'static [(FaultPoint, FaultKind)],
 }
 
+const fn cut(
+    actor: ProcessRole,
+    incarnations: &'static [&'static str],
+    through: ProxyTarget,
+    rule: ProxyFaultRule,
+    singles: &'static [(FaultPoint, FaultKind)],
+) -> NetworkFaultCase {
+    NetworkFaultCase { actor, incarnations, through, rule, singles }
+}
+
+const HALF: &[&str] = &["\"code\":310,", "order-0-3"];
+const END: &[&str] = &["\"code\":37,", "\"commitOrRollback\":\"8\""];
+const COMMIT: &[&str] = &["COMMIT"];
+const ONE: &[&str] = &[""];
+
 /// The network faults. A client cannot distinguish a request that was not sent from one that was not accepted.
 const NETWORK_FAULTS: &[NetworkFaultCase] = {
     use FaultPoint::*;
@@ -151,26 +181,13 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
     use ProcessRole::{Consumer, Service};
     use ProxyFault::{Disconnect, DropResponse, Repeat};
     use ProxyTarget::{Broker, Database};
-    const HALF: &[&str] = &["\"code\":310,", "order-0-3"];
     const HALF_RESPONSE: &[&str] = &["\"queueOffset\""];
-    const END: &[&str] = &["\"code\":37,", "\"commitOrRollback\":\"8\""];
     const CHECK: &[&str] = &["order-0-"];
     const CHECK_RESPONSE: &[&str] =
         &["\"code\":37,", "\"commitOrRollback\":\"8\"", "\"fromTransactionCheck\":\"true\""];
-    const COMMIT: &[&str] = &["COMMIT"];
     const OFFSET: &[&str] = &["\"code\":15,", "ORDER_PAID"];
-    const ONE: &[&str] = &[""];
     /// The first incarnation leaves a transaction for the checkback.
     const CHECKED: &[&str] = &["txn-between-commit-and-end=return", ""];
-    const fn cut(
-        actor: ProcessRole,
-        incarnations: &'static [&'static str],
-        through: ProxyTarget,
-        rule: ProxyFaultRule,
-        singles: &'static [(FaultPoint, FaultKind)],
-    ) -> NetworkFaultCase {
-        NetworkFaultCase { actor, incarnations, through, rule, singles }
-    }
     &[
         cut(
             Service,
@@ -244,6 +261,22 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
     ]
 };
 
+/// The network faults of the relay in a service with the outbox.
+const RELAY_NETWORK_FAULTS: &[NetworkFaultCase] = {
+    use FaultPoint::*;
+    use FrameSource::Process;
+    use ProcessRole::Service;
+    use ProxyFault::{Disconnect, DropResponse};
+    use ProxyTarget::{Broker, Database};
+    const DELETE: &str = "DELETE FROM checkback_outbox";
+    &[
+        cut(Service, ONE, Broker, rule(Process, "", HALF, DropResponse), &[(HalfAcked, Error)]),
+        cut(Service, ONE, Database, rule(Process, DELETE, COMMIT, Disconnect), &[(CommitSent, Error)]),
+        cut(Service, ONE, Database, rule(Process, DELETE, COMMIT, DropResponse), &[(Committed, Error)]),
+        cut(Service, ONE, Broker, rule(Process, "", END, Disconnect), &[(EndSent, Error)]),
+    ]
+};
+
 /// While a process is at one of these points, a caller retries at another instance, or another consumer gets the
 /// delivery.
 const CONCURRENT_POINTS: &[FaultPoint] = {
@@ -288,6 +321,7 @@ impl CrashFaultCase {
     fn case(&self, kills: &[(FaultPoint, FaultKind)]) -> FaultCase {
         FaultCase {
             actor: self.actor,
+            mode: PublishMode::HalfMessages,
             incarnations: self.incarnations.iter().map(|incarnation| (*incarnation).to_owned()).collect(),
             network: None,
             twice: false,
@@ -311,6 +345,13 @@ impl CrashFaultCase {
     }
 }
 
+impl NetworkFaultCase {
+    fn case(&self) -> FaultCase {
+        let network = Some((self.through, self.rule));
+        FaultCase { network, ..crash(self.actor, self.incarnations, &[]).case(self.singles) }
+    }
+}
+
 pub(super) fn all() -> Vec<FaultCase> {
     let crashes = CRASH_SITES.iter().map(|crash| crash.case(crash.kills));
     let delays = CRASH_SITES.iter().flat_map(|crash| {
@@ -324,15 +365,15 @@ pub(super) fn all() -> Vec<FaultCase> {
             crash.pause(Duplicate, OVERLAP_MS, crash.points().filter(|point| CONCURRENT_POINTS.contains(point)))?;
         Some(FaultCase { twice: true, ..case })
     });
-    let cuts = NETWORK_FAULTS.iter().map(|cut| FaultCase {
-        actor: cut.actor,
-        incarnations: cut.incarnations.iter().map(|incarnation| (*incarnation).to_owned()).collect(),
-        network: Some((cut.through, cut.rule)),
-        twice: false,
-        outlasts_checks: false,
-        singles: cut.singles.to_vec(),
-    });
-    crashes.chain(delays).chain(concurrent).chain(cuts).collect()
+    let cuts = NETWORK_FAULTS.iter().map(NetworkFaultCase::case);
+    crashes.chain(delays).chain(concurrent).chain(cuts).chain(relay_cases()).collect()
+}
+
+fn relay_cases() -> impl Iterator<Item = FaultCase> {
+    let crashes = RELAY_CRASH_SITES.iter().map(|crash| crash.case(crash.kills));
+    let delays = RELAY_CRASH_SITES.iter().filter_map(|crash| crash.pause(Delay, DELAYS_MS[0], crash.points()));
+    let cuts = RELAY_NETWORK_FAULTS.iter().map(NetworkFaultCase::case);
+    crashes.chain(delays).chain(cuts).map(|case| FaultCase { mode: PublishMode::Outbox, ..case })
 }
 
 /// Returns each single fault that is not played, with the reason.

@@ -20,6 +20,7 @@ pub(super) const ROLE: &str = "PROOF_ROLE";
 pub(super) const DATABASE: &str = "PROOF_DATABASE";
 pub(super) const NAME_SERVER: &str = "PROOF_NAMESRV";
 pub(super) const INCARNATION: &str = "PROOF_INCARNATION";
+pub(super) const USES_OUTBOX: &str = "PROOF_USES_OUTBOX";
 
 /// Runs a service or a consumer. Without its variables, as an ordinary test, it does nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
@@ -32,7 +33,10 @@ async fn child() {
     let end_of_parent = tokio::task::spawn_blocking(|| std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
     let work = async {
         match &*role {
-            "service" => serve(&variable(NAME_SERVER), database, variable(INCARNATION).parse().unwrap()).await,
+            "service" => {
+                let incarnation = variable(INCARNATION).parse().unwrap();
+                serve(&variable(NAME_SERVER), database, incarnation, variable(USES_OUTBOX).parse().unwrap()).await;
+            }
             "consumer" => consume(&variable(NAME_SERVER), database).await,
             _ => deliver_again(&variable(NAME_SERVER), database).await,
         }
@@ -43,11 +47,12 @@ async fn child() {
     }
 }
 
-async fn serve(name_servers: &str, database: PgPool, incarnation: u32) {
+async fn serve(name_servers: &str, database: PgPool, incarnation: u32, uses_outbox: bool) {
     let txn = loop {
         let builder = TxnProducer::builder(name_servers).group("order-service").database(database.clone());
         let builder =
             builder.topics([TOPIC]).deadline(Duration::from_millis(500)).check_interval(Duration::from_millis(400));
+        let builder = if uses_outbox { builder.outbox() } else { builder };
         match builder.build().await {
             Ok(txn) => break txn,
             Err(error) => println!("not yet: {error}"),

@@ -12,9 +12,10 @@ use mq_testkit::database::DatabaseServer;
 use mq_testkit::process::MqProcess;
 use sqlx::postgres::{PgPool, PgPoolOptions};
 use tempfile::TempDir;
+use txn_sdk::PublishMode;
 
 use super::TOPIC;
-use super::child::{ALL_COMPLETED, DATABASE, INCARNATION, NAME_SERVER, ROLE};
+use super::child::{ALL_COMPLETED, DATABASE, INCARNATION, NAME_SERVER, ROLE, USES_OUTBOX};
 use super::proxy::{Proxy, ProxyFaultRule, ProxyTarget, Upstream};
 
 const CONFIGURATION: &str = "\
@@ -92,6 +93,7 @@ impl ChildProcess {
                 ("FAILPOINTS", failpoints),
             ])
             .env(NAME_SERVER, &endpoints.name_server)
+            .env(USES_OUTBOX, (fixture.mode == PublishMode::Outbox).to_string())
             .stdin(Stdio::piped())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -111,6 +113,7 @@ impl Drop for ChildProcess {
 /// One case: a broker with a store of its own, a schema of its own.
 pub(super) struct CaseFixture {
     pub(super) broker: MqProcess,
+    mode: PublishMode,
     database: String,
     socket: PathBuf,
     pool: PgPool,
@@ -118,7 +121,7 @@ pub(super) struct CaseFixture {
 }
 
 impl CaseFixture {
-    pub(super) async fn new(server: &DatabaseServer, number: usize) -> Self {
+    pub(super) async fn new(server: &DatabaseServer, number: usize, mode: PublishMode) -> Self {
         let first = PgPoolOptions::new().max_connections(1).connect(&server.url(None)).await.unwrap();
         let schema = format!("case_{number}");
         sqlx::raw_sql(sqlx::AssertSqlSafe(format!("CREATE SCHEMA {schema}"))).execute(&first).await.unwrap();
@@ -130,7 +133,7 @@ impl CaseFixture {
         sqlx::raw_sql(tables).execute(&pool).await.unwrap();
         let directory = TempDir::new().unwrap();
         let broker = MqProcess::new(directory.path(), CONFIGURATION).unwrap();
-        Self { broker, database, socket, pool, directory }
+        Self { broker, mode, database, socket, pool, directory }
     }
 
     async fn query_names(&self, query: &'static str) -> Vec<String> {

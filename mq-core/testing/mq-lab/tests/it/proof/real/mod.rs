@@ -31,7 +31,7 @@ fn fail(error: &mq_test_support::TimeoutError, fixture: &CaseFixture) {
 }
 
 async fn plays_and_settles(server: &DatabaseServer, number: usize, case: &FaultCase) {
-    let mut fixture = CaseFixture::new(server, number).await;
+    let mut fixture = CaseFixture::new(server, number, case.mode).await;
     let armed = |actor, incarnation: usize| {
         if case.actor == actor { case.incarnations.get(incarnation).map_or("", String::as_str) } else { "" }
     };
@@ -57,7 +57,7 @@ async fn plays_and_settles(server: &DatabaseServer, number: usize, case: &FaultC
                 fixture.broker.with_environment(&[]);
                 fixture.broker.start().unwrap();
             }
-            ProcessRole::Service | ProcessRole::Consumer => {
+            _ => {
                 let running = if case.actor == ProcessRole::Service { &mut service } else { &mut consumer };
                 let waited = try_eventually(condition, async || running.child.try_wait().unwrap().is_some()).await;
                 waited.unwrap_or_else(|error| fail(&error, &fixture));

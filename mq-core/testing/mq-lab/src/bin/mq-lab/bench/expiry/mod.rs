@@ -16,14 +16,15 @@ use super::inbox::service::BACKLOG_TOPIC;
 use super::servers::directory;
 use super::txn::backlog::fill_topic;
 use super::txn::case::DatabaseEngine::{self, MariaDb, Postgres};
-use super::txn::deployment::DeployedBroker;
+use super::txn::deployment::{DeployedBroker, relay_program};
 
 /// The default retention of an inbox.
 const RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 
 #[derive(Args)]
 pub(crate) struct ExpiryBenchOptions {
-    /// The directory with `mq-lab` and `txn-checker` of an older build. It is the reference for a row's bytes and CPU time.
+    /// The directory with `mq-lab`, and `txn-relay` or `txn-checker`, of an older build. It is the reference for a row's bytes and
+    /// CPU time.
     #[arg(long, value_name = "DIRECTORY")]
     other: Option<PathBuf>,
     /// Measures only this part.
@@ -66,9 +67,8 @@ enum ExpiryPart {
 pub(crate) async fn compare(options: &ExpiryBenchOptions) -> Result<()> {
     ensure!(matches!(options.engine, None | Some(Postgres | MariaDb)), "--engine must be postgres or mariadb");
     if let Some(other) = &options.other {
-        for program in ["mq-lab", "txn-checker"] {
-            ensure!(other.join(program).is_file(), "{} has no {program}", other.display());
-        }
+        ensure!(other.join("mq-lab").is_file(), "{} has no mq-lab", other.display());
+        relay_program(other)?;
     }
     let engines = options.engine.map_or(vec![Postgres, MariaDb], |only| vec![only]);
     let directory = directory(&options.dir)?;

@@ -1,5 +1,5 @@
-//! Measures the bytes of the rows that a build's consumer writes, and the database's CPU time while its checker deletes them.
-//! Each build has its own server, so that the checkers can wait for their delete delays at the same time.
+//! Measures the bytes of the rows that a build's consumer writes, and the database's CPU time while its relay deletes them.
+//! Each build has its own server, so that the relays can wait for their delete delays at the same time.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,22 +8,22 @@ use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use mq_bench::goals::{Goal, Measurement};
 use mq_bench::usage::cpu_with_children;
-use mq_testkit::checker::CheckerProcess;
+use mq_testkit::relay::RelayProcess;
 use tokio::time::{Instant, sleep};
 
 use super::database::InboxDatabase;
 use super::{ExpiryBench, ExpiryPart};
 use crate::bench::inbox::run_and_read_metric;
 use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::DeployedDatabase;
+use crate::bench::txn::deployment::{DeployedDatabase, relay_program};
 
 /// The consumer runs for this long, as often as the rows need.
 const WRITE_SECONDS: f64 = 3.0;
-/// The checkers start this far apart, so that their deletions seldom compete for the cores.
+/// The relays start this far apart, so that their deletions seldom compete for the cores.
 const START_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_POLLS: usize = 600;
-/// Between these polls, the checker has raised the horizon and waits for its delete delay of a minute.
+/// Between these polls, the relay has raised the horizon and waits for its delete delay of a minute.
 const IDLE_POLLS: [usize; 2] = [20, 50];
 
 pub(super) async fn measure(bench: &ExpiryBench<'_>, engines: &[DatabaseEngine]) -> Result<Vec<Measurement>> {
@@ -61,7 +61,7 @@ pub(super) async fn measure(bench: &ExpiryBench<'_>, engines: &[DatabaseEngine])
 struct Contender {
     label: String,
     row_bytes: f64,
-    checker: CheckerProcess,
+    relay: RelayProcess,
     inbox: InboxDatabase,
     server: DeployedDatabase,
 }
@@ -72,12 +72,12 @@ impl Contender {
         let server = Box::pin(DeployedDatabase::start(engine, bench.directory)).await?;
         let mut inbox = InboxDatabase::create(&server).await?;
         let arguments = ["--database", inbox.url.as_str(), "--nameserver", bench.name_servers];
-        let (build, program, checker) = match other {
+        let (build, program, relay) = match other {
             Some(other) => {
-                let checker = CheckerProcess::from_program(&other.join("txn-checker"), bench.directory, &arguments)?;
-                ("the other build", other.join("mq-lab"), checker)
+                let relay = RelayProcess::from_program(&relay_program(other)?, bench.directory, &arguments)?;
+                ("the other build", other.join("mq-lab"), relay)
             }
-            None => ("this build", std::env::current_exe()?, CheckerProcess::new(bench.directory, &arguments)?),
+            None => ("this build", std::env::current_exe()?, RelayProcess::new(bench.directory, &arguments)?),
         };
         let mut rows = 0;
         while rows < bench.options.rows {
@@ -87,17 +87,17 @@ impl Contender {
         let row_bytes = inbox.bytes().await? as f64 / rows as f64;
         let label = format!("{}, {build}", engine.label());
         eprintln!("{label}: {rows} rows of {row_bytes:.1} bytes");
-        Ok(Self { label, row_bytes, checker, inbox, server })
+        Ok(Self { label, row_bytes, relay, inbox, server })
     }
 
-    /// Returns the server's microseconds of CPU for each row, from the checker's start until the rows' space is free.
+    /// Returns the server's microseconds of CPU for each row, from the relay's start until the rows' space is free.
     async fn delete_rows(&mut self, due: i64) -> Result<f64> {
         let label = &self.label;
         let rows_before = self.inbox.count_rows().await?;
         let deletions_before = self.inbox.deletions().await?;
         let pid = self.server.process_id()?;
         let mut samples = vec![CpuSample::take(pid)?];
-        self.checker.spawn()?;
+        self.relay.spawn()?;
         loop {
             sleep(POLL_INTERVAL).await;
             samples.push(CpuSample::take(pid)?);
@@ -106,17 +106,17 @@ impl Contender {
             if deleted >= due {
                 break;
             }
-            ensure!(samples.len() < MAX_POLLS, "{label}: {deleted} of {due} rows were deleted\n{}", self.checker.log());
+            ensure!(samples.len() < MAX_POLLS, "{label}: {deleted} of {due} rows were deleted\n{}", self.relay.log());
         }
         // MariaDB counts a deletion before its commit.
         sleep(POLL_INTERVAL).await;
-        self.checker.kill()?;
+        self.relay.kill()?;
         self.inbox.reclaim().await?;
         let end = CpuSample::take(pid)?;
 
         let deleted = rows_before - self.inbox.count_rows().await?;
         let total = end.cpu_seconds - samples[0].cpu_seconds;
-        // The idle load includes these polls and the checker's probes.
+        // The idle load includes these polls and those of the relay.
         let [from, to] = IDLE_POLLS.map(|poll| &samples[poll]);
         let idle = (to.cpu_seconds - from.cpu_seconds) * (end.at - samples[0].at).div_duration_f64(to.at - from.at);
         eprintln!("{label}: {deleted} rows deleted with {total:.2} s of CPU, of which {idle:.2} s were idle load");

@@ -1,54 +1,134 @@
-//! The processes of one way to publish in `languages`: a service, its broker and perhaps a checker.
+//! The processes of one way to publish in `languages`: a service, its database server, its broker and perhaps a relay.
 //! Every run ends with a comparison of the database's rows and the consumer's messages.
 
 use std::collections::HashMap;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mq_bench::usage;
-use mq_testkit::checker::CheckerProcess;
+use mq_testkit::apache::jvm;
+use mq_testkit::process::workspace;
+use mq_testkit::relay::RelayProcess;
 use sqlx::PgPool;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::LanguagesBenchOptions;
 use super::run::ObservedRun;
-use super::service::{Load, SpringService};
+use super::service::{Load, MeasuredService};
 use crate::bench::servers::directory;
 use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase};
+use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase, relay_program};
 
 const GROUP: &str = "bench-orders";
 /// Each run has a range of this many order ids.
 const ORDERS_PER_RUN: u64 = 1 << 32;
 const TABLES: &str = "CREATE TABLE orders (id BIGINT PRIMARY KEY, amount BIGINT NOT NULL);
                       CREATE TABLE check_table (transaction_id TEXT PRIMARY KEY)";
+/// Lines of Apache's broker.conf.
+/// - With `SYNC_FLUSH` each verdict blocks a thread, and the default has few of them.
+/// - By default it rejects a send that has queued for 200 ms, and drops a verdict that has queued for 3 s.
+/// - The last three stop the threads that spin while it is idle, which would take a core from our runs. Verdicts then stay in
+///   a partial batch, and a checkback would publish their messages again. So checkbacks are off.
+const APACHE_TUNED: &str = "endTransactionThreadPoolNums=64\n\
+    waitTimeMillsInSendQueue=3000\nwaitTimeMillsInTransactionQueue=120000\n\
+    transactionMetricFlushInterval=200\ntransactionOpBatchInterval=86400000\ntimerFlushIntervalMs=86400000\n\
+    transactionCheckInterval=86400000\n";
 
-/// The PostgreSQL server of both contenders, with their table of orders.
-pub(super) struct OrderTable {
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Language {
+    Python,
+    Spring,
+}
+
+/// Where a contender's library, broker and relay come from.
+#[derive(Clone, Copy)]
+pub(super) enum Stack<'a> {
+    ThisBuild,
+    OtherBuild(&'a Path),
+    /// The official Java producer with a check table, on Apache's broker.
+    Apache,
+}
+
+impl Stack<'_> {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::ThisBuild => "this build",
+            Self::OtherBuild(_) => "the other build",
+            Self::Apache => "the check table on Apache",
+        }
+    }
+}
+
+/// Each contender has its own database server, so that the server's CPU time is that contender's alone.
+pub(super) struct Contender<'a> {
+    pub(super) stack: Stack<'a>,
+    service: MeasuredService,
+    relay: Option<RelayProcess>,
+    broker: DeployedBroker,
     pool: PgPool,
     database: DeployedDatabase,
     last_first_id: u64,
+    _directory: TempDir,
 }
 
-impl OrderTable {
-    pub(super) async fn start(directory: &Path) -> Result<Self> {
-        let database = DeployedDatabase::start(DatabaseEngine::Postgres, directory).await?;
+impl<'a> Contender<'a> {
+    pub(super) async fn start(language: Language, stack: Stack<'a>, workers: u16, parent: &Path) -> Result<Self> {
+        let directory = directory(parent)?;
+        let path = directory.path();
+        let database = Box::pin(DeployedDatabase::start(DatabaseEngine::Postgres, path)).await?;
         let pool = PgPool::connect(&database.url).await?;
         sqlx::raw_sql(TABLES).execute(&pool).await?;
-        Ok(Self { pool, database, last_first_id: 0 })
+        let broker = match stack {
+            Stack::ThisBuild => DeployedBroker::checkback(path).await?,
+            Stack::OtherBuild(build) => DeployedBroker::from_program(path, Some(build.join("mq").as_path())).await?,
+            Stack::Apache => Box::pin(DeployedBroker::apache(path, APACHE_TUNED)).await?,
+        };
+
+        let url = database.url.as_str();
+        let name_servers = broker.name_servers.as_str();
+        let arguments = ["--group", GROUP, "--create-tables", "--database", url, "--nameserver", name_servers];
+        let mut relay = match stack {
+            Stack::ThisBuild => Some(RelayProcess::new(path, &arguments)?),
+            Stack::OtherBuild(build) => Some(RelayProcess::from_program(&relay_program(build)?, path, &arguments)?),
+            Stack::Apache => None,
+        };
+        if let Some(relay) = &mut relay {
+            relay.start()?;
+        }
+        let command = match language {
+            Language::Python => python_command(stack, url, &broker, workers)?,
+            Language::Spring => spring_command(stack, url, &broker, workers, path)?,
+        };
+        let service = MeasuredService::start(command).await?;
+        Ok(Self { stack, service, relay, broker, pool, database, last_first_id: 0, _directory: directory })
     }
 
-    /// Returns an id above those of all earlier runs.
-    fn next_first_id(&mut self) -> u64 {
+    pub(super) async fn run(&mut self, load: Load) -> Result<ObservedRun> {
         self.last_first_id += ORDERS_PER_RUN;
-        self.last_first_id
+        self.service.start_load(self.last_first_id, load).await?;
+        let begin = self.service.read_event("begin").await?;
+        let before = self.cpu_by_process()?;
+        let end = self.service.read_event("end").await?;
+        let after = self.cpu_by_process()?;
+        let orders = self.service.read_orders().await?;
+
+        let rows = self.ids_of_last_run().await?;
+        ensure!(
+            rows.len() == orders.len(),
+            "the service reports {} commits, but {} rows exist",
+            orders.len(),
+            rows.len()
+        );
+        let arrivals = self.broker.reader.take_arrivals(&rows).await?;
+        self.check_messages(&arrivals).await?;
+        let cpu = std::array::from_fn(|index| after[index].saturating_sub(before[index]));
+        Ok(ObservedRun { window: begin..end, orders, arrivals, cpu })
     }
 
-    async fn ids_from(&self, first_id: u64) -> Result<Vec<u64>> {
+    async fn ids_of_last_run(&self) -> Result<Vec<u64>> {
         let select = sqlx::query_scalar("SELECT id FROM orders WHERE id >= $1");
-        let ids: Vec<i64> = select.bind(first_id as i64).fetch_all(&self.pool).await?;
+        let ids: Vec<i64> = select.bind(self.last_first_id as i64).fetch_all(&self.pool).await?;
         Ok(ids.into_iter().map(|id| id as u64).collect())
     }
 
@@ -61,126 +141,49 @@ impl OrderTable {
         Ok(())
     }
 
-    async fn process_ids(&self) -> Result<Vec<u32>> {
-        let pids: Vec<i32> = sqlx::query_scalar("SELECT pid FROM pg_stat_activity").fetch_all(&self.pool).await?;
-        Ok(pids.into_iter().map(i32::unsigned_abs).collect())
+    /// Returns the CPU times in the order of `PROCESSES`.
+    fn cpu_by_process(&self) -> Result<[Duration; 4]> {
+        Ok([
+            usage::cpu(&[self.service.process_id()?])?,
+            usage::cpu_with_children(self.database.process_id()?)?,
+            usage::cpu(&[self.broker.process_id()?])?,
+            usage::cpu(self.relay.as_ref().and_then(RelayProcess::process_id).as_slice())?,
+        ])
     }
 }
 
-/// The checker's totals since its start.
-struct MarkerReads {
-    count: f64,
-    micros: f64,
+fn python_command(stack: Stack<'_>, url: &str, broker: &DeployedBroker, workers: u16) -> Result<Command> {
+    let library = match stack {
+        Stack::OtherBuild(build) => build.join("python"),
+        _ => workspace().join("txn/clients/python/src"),
+    };
+    ensure!(library.join("checkback").is_dir(), "{} has no package checkback", library.display());
+    let output = workspace().join("target/contract-python");
+    let mut command = Command::new(output.join("venv/bin/python"));
+    command.arg(workspace().join("mq-core/testing/mq-lab/clients/bench-python/order_load.py"));
+    command.args([url, GROUP]).arg(workers.to_string());
+    command.env("PYTHONPATH", library).env("PYTHONPYCACHEPREFIX", output.join("bytecode"));
+    // The other build's library may send to the broker itself.
+    command.env("CHECKBACK_BROKER", broker.grpc_address()?.to_string());
+    Ok(command)
 }
 
-pub(super) struct Contender {
-    service: SpringService,
-    checker: Option<CheckerProcess>,
-    broker: DeployedBroker,
-    _directory: TempDir,
-}
-
-impl Contender {
-    pub(super) async fn checkback(orders: &OrderTable, options: &LanguagesBenchOptions) -> Result<Self> {
-        let directory = directory(&options.dir)?;
-        let broker = DeployedBroker::checkback(directory.path()).await?;
-        let database = orders.database.url.as_str();
-        let name_servers = broker.name_servers.as_str();
-        let arguments = ["--group", GROUP, "--create-tables", "--database", database, "--nameserver", name_servers];
-        let mut checker = CheckerProcess::new(directory.path(), &arguments)?;
-        checker.start()?;
-        Self::start(directory, broker, Some(checker), orders, options).await
-    }
-
-    /// `settings` has lines of its broker.conf.
-    pub(super) async fn apache(orders: &OrderTable, options: &LanguagesBenchOptions, settings: &str) -> Result<Self> {
-        let directory = directory(&options.dir)?;
-        let broker = DeployedBroker::apache(directory.path(), settings).await?;
-        Self::start(directory, broker, None, orders, options).await
-    }
-
-    async fn start(
-        directory: TempDir,
-        broker: DeployedBroker,
-        checker: Option<CheckerProcess>,
-        orders: &OrderTable,
-        options: &LanguagesBenchOptions,
-    ) -> Result<Self> {
-        let profile = if checker.is_some() { "starter" } else { "check-table" };
-        let address = orders.database.url.rsplit_once('@').context("the database's URL has no user")?.1;
-        let service_arguments = [
-            format!("--spring.profiles.active={profile}"),
-            format!("--bench.database={address}"),
-            format!("--bench.name-server={}", broker.name_servers),
-            format!("--bench.group={GROUP}"),
-            format!("--bench.workers={}", options.workers),
-        ];
-        let service = SpringService::start(directory.path(), &service_arguments).await?;
-        Ok(Self { service, checker, broker, _directory: directory })
-    }
-
-    pub(super) fn name(&self) -> &'static str {
-        if self.checker.is_some() { "our starter" } else { "the check table on Apache" }
-    }
-
-    pub(super) async fn run(&mut self, table: &mut OrderTable, load: Load) -> Result<ObservedRun> {
-        let first_id = table.next_first_id();
-        let reads_before = self.marker_reads().await?;
-        self.service.start_load(first_id, load).await?;
-        let begin = self.service.read_event("begin").await?;
-        let before = self.cpu_by_process(table).await?;
-        let end = self.service.read_event("end").await?;
-        let after = self.cpu_by_process(table).await?;
-        let orders = self.service.read_orders().await?;
-
-        let rows = table.ids_from(first_id).await?;
-        ensure!(
-            rows.len() == orders.len(),
-            "the service reports {} commits, but {} rows exist",
-            orders.len(),
-            rows.len()
-        );
-        let arrivals = self.broker.reader.take_arrivals(&rows).await?;
-        table.check_messages(&arrivals).await?;
-        let cpu = std::array::from_fn(|index| cpu_between(&before[index], &after[index]));
-        let reads = reads_before.zip(self.marker_reads().await?);
-        let marker_read_ms =
-            reads.map(|(before, after)| (after.micros - before.micros) / (after.count - before.count) / 1000.0);
-        Ok(ObservedRun { window: begin..end, orders, arrivals, cpu, marker_read_ms })
-    }
-
-    #[allow(clippy::disallowed_types, reason = "measurements use raw sockets, and are not shipped")]
-    async fn marker_reads(&self) -> Result<Option<MarkerReads>> {
-        let Some(checker) = &self.checker else { return Ok(None) };
-        let mut stream = tokio::net::TcpStream::connect(checker.listen).await?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await?;
-        let value = |name: &str| {
-            let found = text.lines().find_map(|line| line.strip_prefix(name)?.rsplit_once(' ')?.1.parse::<f64>().ok());
-            found.with_context(|| format!("the checker has no metric {name}"))
-        };
-        Ok(Some(MarkerReads {
-            count: value("txn_checker_reads_total")?,
-            micros: value("txn_checker_read_microseconds_total")?,
-        }))
-    }
-
-    /// Returns the CPU time by process id, in the order of `PROCESSES`.
-    async fn cpu_by_process(&self, table: &OrderTable) -> Result<[HashMap<u32, Duration>; 5]> {
-        let service = cpu_of([self.service.process_id()?]);
-        let broker = cpu_of([self.broker.process_id()?]);
-        let checker = cpu_of(self.checker.as_ref().and_then(CheckerProcess::process_id));
-        let consumer = cpu_of([std::process::id()]);
-        Ok([service, broker, checker, cpu_of(table.process_ids().await?), consumer])
-    }
-}
-
-/// Leaves out a process that has ended, as PostgreSQL's workers do.
-fn cpu_of(pids: impl IntoIterator<Item = u32>) -> HashMap<u32, Duration> {
-    pids.into_iter().filter_map(|pid| Some((pid, usage::cpu(&[pid]).ok()?))).collect()
-}
-
-fn cpu_between(before: &HashMap<u32, Duration>, after: &HashMap<u32, Duration>) -> Duration {
-    after.iter().map(|(pid, cpu)| cpu.saturating_sub(before.get(pid).copied().unwrap_or_default())).sum()
+/// The JVM keeps its files in `home`.
+fn spring_command(stack: Stack<'_>, url: &str, broker: &DeployedBroker, workers: u16, home: &Path) -> Result<Command> {
+    let jar = match stack {
+        Stack::OtherBuild(build) => build.join("bench-spring/bench-spring.jar"),
+        _ => workspace().join("target/bench-spring/bench-spring.jar"),
+    };
+    ensure!(jar.exists(), "{} is not there: `make bench-languages` builds it in target", jar.display());
+    let profile = if matches!(stack, Stack::Apache) { "check-table" } else { "starter" };
+    let address = url.rsplit_once('@').context("the database's URL has no user")?.1;
+    let mut command = jvm(home);
+    command.args(["-Xms512m", "-Xmx512m", "-jar"]).arg(jar).args([
+        format!("--spring.profiles.active={profile}"),
+        format!("--bench.database={address}"),
+        format!("--bench.name-server={}", broker.name_servers),
+        format!("--bench.group={GROUP}"),
+        format!("--bench.workers={workers}"),
+    ]);
+    Ok(command)
 }

@@ -1,100 +1,153 @@
-//! `languages`: one Spring service that publishes with our starter, checker and broker, or with the official transactional
-//! producer and a check table on Apache's broker. This file owns the order of the runs, and the goals.
+//! `languages`: a Python and a Spring service that publish through the outbox, beside their references, and the relay alone.
+//! This file owns the order of the services' runs, and their goals.
 
 mod contender;
+mod relay;
 mod run;
 mod service;
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use mq_bench::goals::{Goal, Measurement, print_and_check};
 use mq_bench::statistics::{SamplesByMetric, alternating_order};
 
-use self::contender::{Contender, OrderTable};
-use self::run::{
-    COMMIT_P50, COMMITS, DELIVERY_P50, DELIVERY_P99, MARKER_READ_MEAN, PROCESSES, THROUGHPUT, TRANSACTION_P50,
-};
+use self::contender::{Contender, Language, Stack};
+use self::run::{COMMIT_P50, COMMITS, DELIVERY_P50, DELIVERY_P99, PROCESSES, THROUGHPUT, TOTAL_CPU, TRANSACTION_P50};
 use self::service::Load;
 
-/// Lines of Apache's broker.conf.
-/// - With `SYNC_FLUSH` each verdict blocks a thread, and the default has few of them.
-/// - By default it rejects a send that has queued for 200 ms, and drops a verdict that has queued for 3 s.
-/// - The last three stop the threads that spin while it is idle, which would take a core from our runs. Verdicts then stay in
-///   a partial batch, and a checkback would publish their messages again. So checkbacks are off.
-const APACHE_TUNED: &str = "endTransactionThreadPoolNums=64\n\
-    waitTimeMillsInSendQueue=3000\nwaitTimeMillsInTransactionQueue=120000\n\
-    transactionMetricFlushInterval=200\ntransactionOpBatchInterval=86400000\ntimerFlushIntervalMs=86400000\n\
-    transactionCheckInterval=86400000\n";
 /// Load before each measured time, in which queues fill and idle threads wake up.
 const RUN_WARMUP_SECONDS: f64 = 1.0;
+const PYTHON_THREADS: u16 = 4;
 
 #[derive(Args)]
 pub(crate) struct LanguagesBenchOptions {
+    /// The directory of an older build. It has `mq`, `txn-relay` or `txn-checker`, a copy of txn/clients/python/src as `python`,
+    /// and a copy of target/bench-spring.
+    #[arg(long, value_name = "DIRECTORY")]
+    other: Option<PathBuf>,
+    /// Measures only this part.
+    #[arg(long, value_name = "PART")]
+    only: Option<LanguagesPart>,
+    /// Leaves out Apache's producer and broker.
+    #[arg(long)]
+    no_apache: bool,
     /// Runs of each case. The table has their medians, and the median of each round's ratio.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     runs: u16,
-    /// Seconds that each run is measured.
-    #[arg(long, default_value_t = 8.0)]
+    /// Seconds that each run of a service is measured. Idle relays are measured once, for the time of all runs.
+    #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// Seconds of full load before the first run of each service, in which the JVMs compile.
+    /// Seconds of full load before the first run of each Spring service, in which the JVMs compile.
     #[arg(long, default_value_t = 40.0)]
     warmup: f64,
-    /// The number of concurrent transactions, and of each service's database connections.
+    /// The number of a Spring service's concurrent transactions, and of its database connections.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=128))]
     workers: u16,
-    /// Transactions a second when latency is measured.
+    /// Transactions a second when a Spring service's latency is measured.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     rate: u64,
+    /// Rows that the relay drains in each run.
+    #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1..))]
+    backlog: u64,
+    /// Rows that have passed through the relay's table while a snapshot stays open.
+    #[arg(long, default_value_t = 1_000_000)]
+    dead_rows: u64,
     /// Where the brokers keep their files. PostgreSQL uses TMPDIR.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
 }
 
-#[tokio::main]
-pub(crate) async fn compare(options: &LanguagesBenchOptions) -> Result<()> {
-    print_and_check(&Box::pin(measure(options)).await?)
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum LanguagesPart {
+    /// A service with psycopg and four threads, beside that of --other.
+    Python,
+    /// A Spring Boot service, beside that of --other and beside the official producer on Apache's broker.
+    Spring,
+    /// The queries of idle relays, and a relay's rate while an open snapshot keeps dead rows.
+    Relay,
 }
 
-async fn measure(options: &LanguagesBenchOptions) -> Result<Vec<Measurement>> {
-    let mut orders = Box::pin(OrderTable::start(&options.dir)).await?;
-    let mut ours = Box::pin(Contender::checkback(&orders, options)).await?;
-    let mut apache = Box::pin(Contender::apache(&orders, options, APACHE_TUNED)).await?;
-    for contender in [&mut ours, &mut apache] {
-        eprintln!("{}: warm-up", contender.name());
+impl LanguagesBenchOptions {
+    fn includes(&self, part: LanguagesPart) -> bool {
+        self.only.is_none_or(|only| only == part)
+    }
+}
+
+#[tokio::main]
+pub(crate) async fn compare(options: &LanguagesBenchOptions) -> Result<()> {
+    let mut rows = Vec::new();
+    if options.includes(LanguagesPart::Python) {
+        rows.extend(Box::pin(measure_service(Language::Python, options)).await?);
+    }
+    if options.includes(LanguagesPart::Spring) {
+        rows.extend(Box::pin(measure_service(Language::Spring, options)).await?);
+    }
+    if options.includes(LanguagesPart::Relay) {
+        rows.extend(Box::pin(relay::measure(options)).await?);
+    }
+    print_and_check(&rows)
+}
+
+fn full_load_goal(language: Language, reference: Stack<'_>, metric: &str) -> Option<Goal> {
+    match (language, reference, metric) {
+        (Language::Python, Stack::OtherBuild(_), THROUGHPUT) => Some(Goal::RatioAtLeast(3.0)),
+        (Language::Python, Stack::OtherBuild(_), TOTAL_CPU) => Some(Goal::RatioAtMost(0.25)),
+        (Language::Spring, Stack::OtherBuild(_), THROUGHPUT) => Some(Goal::RatioAtLeast(1.3)),
+        (Language::Spring, Stack::Apache, THROUGHPUT) => Some(Goal::RatioAtLeast(1.5)),
+        (Language::Spring, Stack::Apache, DELIVERY_P50) => Some(Goal::RatioAtMost(0.5)),
+        _ => None,
+    }
+}
+
+async fn measure_service(language: Language, options: &LanguagesBenchOptions) -> Result<Vec<Measurement>> {
+    let is_spring = matches!(language, Language::Spring);
+    let workers = if is_spring { options.workers } else { PYTHON_THREADS };
+    let mut stacks = vec![Stack::ThisBuild];
+    stacks.extend(options.other.as_deref().map(Stack::OtherBuild));
+    if is_spring && !options.no_apache {
+        stacks.push(Stack::Apache);
+    }
+    let mut contenders = Vec::new();
+    for stack in &stacks {
+        let contender = Box::pin(Contender::start(language, *stack, workers, &options.dir)).await;
+        contenders.push(contender.with_context(|| format!("{language:?} on {} did not start", stack.label()))?);
+    }
+    for contender in &mut contenders {
+        eprintln!("{language:?}, {}: warm-up", contender.stack.label());
+        let seconds = if is_spring { options.warmup } else { RUN_WARMUP_SECONDS };
         // Short runs keep a backlog small, and take the paths of a run's start and end before the JVM compiles them.
         for _ in 0..4 {
-            let load = Load { rate: 0, warmup_seconds: 0.0, seconds: options.warmup / 4.0 };
-            contender.run(&mut orders, load).await.context("the warm-up failed")?;
+            let load = Load { rate: 0, warmup_seconds: 0.0, seconds: seconds / 4.0 };
+            contender.run(load).await.context("the warm-up failed")?;
         }
     }
 
-    let samples = take_turns([&mut ours, &mut apache], &mut orders, 0, options).await?;
-    let row = |metric: &str| paired_row(&format!("{} at once", options.workers), metric, &samples);
-    let mut rows = vec![row(THROUGHPUT).with_goal(Goal::RatioAtLeast(1.5))];
-    rows.push(row(DELIVERY_P50).with_goal(Goal::RatioAtMost(0.5)));
-    rows.extend([COMMITS, COMMIT_P50, MARKER_READ_MEAN].map(row));
-    rows.extend(PROCESSES.map(|process| row(&run::cpu_metric(process))));
-
-    let samples = take_turns([&mut ours, &mut apache], &mut orders, options.rate, options).await?;
-    let row = |metric: &str| paired_row(&format!("{}/s", options.rate), metric, &samples);
-    rows.extend([DELIVERY_P50, DELIVERY_P99, TRANSACTION_P50].map(row));
+    let mut metrics = Vec::from([THROUGHPUT, COMMITS, DELIVERY_P50, COMMIT_P50, TOTAL_CPU].map(String::from));
+    metrics.extend(PROCESSES.map(run::cpu_metric));
+    let samples = take_turns(&mut contenders, 0, options).await?;
+    let goal = |reference: Stack<'_>, metric: &str| full_load_goal(language, reference, metric);
+    let mut rows = paired_rows(&format!("{language:?}, {workers} at once"), &metrics, &stacks, &samples, goal);
+    if is_spring {
+        let metrics = [DELIVERY_P50, DELIVERY_P99, TRANSACTION_P50].map(String::from);
+        let samples = take_turns(&mut contenders, options.rate, options).await?;
+        rows.extend(paired_rows(&format!("Spring, {}/s", options.rate), &metrics, &stacks, &samples, |_, _| None));
+    }
     Ok(rows)
 }
 
-/// Returns the samples of both contenders. A rate of 0 is full load.
+/// Returns the samples of each contender. A rate of 0 is full load.
 async fn take_turns(
-    contenders: [&mut Contender; 2],
-    orders: &mut OrderTable,
+    contenders: &mut [Contender<'_>],
     rate: u64,
     options: &LanguagesBenchOptions,
-) -> Result<[SamplesByMetric; 2]> {
+) -> Result<Vec<SamplesByMetric>> {
     let load = Load { rate, warmup_seconds: RUN_WARMUP_SECONDS, seconds: options.seconds };
-    let mut samples = <[SamplesByMetric; 2]>::default();
+    let mut samples = vec![SamplesByMetric::default(); contenders.len()];
     for turn in alternating_order(options.runs.into(), contenders.len()) {
-        let name = contenders[turn].name();
-        let run = contenders[turn].run(orders, load).await.with_context(|| format!("{name}, {load:?}"))?;
+        let name = contenders[turn].stack.label();
+        let run = contenders[turn].run(load).await.with_context(|| format!("{name}, {load:?}"))?;
         ensure!(!run.orders.is_empty(), "{name} committed nothing");
         eprintln!("{name}:");
         for (metric, value) in run.metrics() {
@@ -105,6 +158,28 @@ async fn take_turns(
     Ok(samples)
 }
 
-fn paired_row(load: &str, metric: &str, [ours, apache]: &[SamplesByMetric; 2]) -> Measurement {
-    Measurement::paired(format!("{load}: {metric}"), ours.values(metric), apache.values(metric))
+/// Compares the first stack with each of the others. Without any, the rows have no reference.
+fn paired_rows(
+    case: &str,
+    metrics: &[String],
+    stacks: &[Stack<'_>],
+    samples: &[SamplesByMetric],
+    goal: impl Fn(Stack<'_>, &str) -> Option<Goal>,
+) -> Vec<Measurement> {
+    let ours = &samples[0];
+    if stacks.len() == 1 {
+        return metrics
+            .iter()
+            .map(|metric| Measurement::new(format!("{case}: {metric}"), ours.median(metric)))
+            .collect();
+    }
+    let mut rows = Vec::new();
+    for (stack, reference) in stacks.iter().zip(samples).skip(1) {
+        for metric in metrics {
+            let name = format!("{case}: {metric}; beside {}", stack.label());
+            let row = Measurement::paired(name, ours.values(metric), reference.values(metric));
+            rows.push(row.with_goal(goal(*stack, metric.as_str())));
+        }
+    }
+    rows
 }

@@ -15,9 +15,8 @@ pub(super) const DELIVERY_P99: &str = "commit to consumer, p99 ms";
 pub(super) const TRANSACTION_P50: &str = "transaction, p50 ms";
 /// It is a part of the time from commit to consumer.
 pub(super) const COMMIT_P50: &str = "COMMIT, p50 ms";
-pub(super) const MARKER_READ_MEAN: &str = "the checker's read of markers, mean ms";
-/// The consumer runs in the benchmark's own process.
-pub(super) const PROCESSES: [&str; 5] = ["service", "broker", "checker", "database", "consumer"];
+pub(super) const TOTAL_CPU: &str = "CPU of all processes per transaction, µs";
+pub(super) const PROCESSES: [&str; 4] = ["service", "database", "broker", "relay"];
 
 pub(super) fn cpu_metric(process: &str) -> String {
     format!("{process} CPU per transaction, µs")
@@ -31,9 +30,7 @@ pub(super) struct ObservedRun {
     /// The arrival of each order, in Unix microseconds.
     pub(super) arrivals: HashMap<u64, u64>,
     /// The CPU time in the window, in the order of [`PROCESSES`].
-    pub(super) cpu: [Duration; 5],
-    /// `None` without a checker.
-    pub(super) marker_read_ms: Option<f64>,
+    pub(super) cpu: [Duration; 4],
 }
 
 impl ObservedRun {
@@ -54,10 +51,10 @@ impl ObservedRun {
             (DELIVERY_P99.to_owned(), percentile(deliveries_ms(), 99.0)),
             (TRANSACTION_P50.to_owned(), median(transactions_micros.map(|micros| micros as f64 / 1000.0))),
             (COMMIT_P50.to_owned(), median(commits_micros.map(|micros| micros as f64 / 1000.0))),
+            (TOTAL_CPU.to_owned(), self.cpu.iter().sum::<Duration>().as_secs_f64() * 1e6 / completed),
         ];
-        metrics.extend(self.marker_read_ms.map(|mean| (MARKER_READ_MEAN.to_owned(), mean)));
         for (process, cpu) in PROCESSES.into_iter().zip(self.cpu) {
-            // The reference has no checker, and a ratio to zero means nothing.
+            // Apache's producer has no relay, and a ratio to zero means nothing.
             if !cpu.is_zero() {
                 metrics.push((cpu_metric(process), cpu.as_secs_f64() * 1e6 / completed));
             }

@@ -1,14 +1,11 @@
-//! The process of the measured Spring service, and the lines that control it. `OrderLoad.java` describes them.
+//! The process of a measured service, and the lines that control it. `OrderLoad.java` describes them.
 
-use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use mq_testkit::apache::jvm;
-use mq_testkit::process::workspace;
+use anyhow::{Context, Result, bail};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::process::{Child, ChildStdin, ChildStdout};
 
 use crate::bench::txn::pacer::CommittedOrder;
 
@@ -23,23 +20,20 @@ pub(super) struct Load {
     pub(super) seconds: f64,
 }
 
-/// Dropping it kills the JVM.
-pub(super) struct SpringService {
+/// Dropping it kills the process.
+pub(super) struct MeasuredService {
     child: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
     line_timeout: Duration,
 }
 
-impl SpringService {
-    /// Returns when it accepts commands. The JVM keeps its files in `directory`.
-    pub(super) async fn start(directory: &Path, arguments: &[String]) -> Result<Self> {
-        let jar = workspace().join("target/bench-spring/bench-spring.jar");
-        ensure!(jar.exists(), "{} is not there: `make bench-languages` builds it", jar.display());
-        let mut command = Command::from(jvm(directory));
-        command.args(["-Xms512m", "-Xmx512m", "-jar"]).arg(jar).args(arguments);
+impl MeasuredService {
+    /// Returns when it accepts commands.
+    pub(super) async fn start(command: Command) -> Result<Self> {
+        let mut command = tokio::process::Command::from(command);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().context("java does not start")?;
+        let mut child = command.spawn().with_context(|| format!("{:?} does not start", command.as_std()))?;
         let input = child.stdin.take().expect("it is piped");
         let output = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         let mut service = Self { child, input, output, line_timeout: SILENCE_TIMEOUT };

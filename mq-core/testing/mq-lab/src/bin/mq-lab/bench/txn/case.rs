@@ -66,6 +66,10 @@ pub(super) enum PublishMode {
     InCommitOrder,
     /// The SDK's `publish` after the statements, in a transaction that the service began.
     CallerTransaction,
+    /// The SDK's `begin_with` on the outbox, with the relay in the service's process.
+    SdkOutbox,
+    /// A plain INSERT into the SDK's outbox, and the program `txn-relay`.
+    RelayProgram,
     /// An outbox table written by hand, and a relay that polls it.
     PolledOutbox,
     /// An outbox table written by hand, and a relay that each commit wakes.
@@ -94,6 +98,8 @@ impl PublishMode {
             Self::BeginThenPublish => "`begin` + `publish`",
             Self::InCommitOrder => "`in_commit_order`",
             Self::CallerTransaction => "the caller's transaction",
+            Self::SdkOutbox => "`.outbox()`",
+            Self::RelayProgram => "an INSERT and `txn-relay`",
             Self::PolledOutbox => "a polled outbox",
             Self::WokenOutbox => "a woken outbox",
             Self::Java => "the Java client on Apache",

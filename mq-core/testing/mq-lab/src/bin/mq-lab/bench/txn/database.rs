@@ -14,7 +14,9 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, Executor, MySql, Pool, Postgres, QueryBuilder, Row, Sqlite};
 use txn_sdk::{Database, Message, TxnError, TxnProducer};
 
-/// How many rows the relay takes at once.
+use super::TOPIC;
+
+/// How many rows the hand-written relay takes at once.
 pub(super) const RELAY_ROWS: usize = 500;
 
 const TABLES: &str = "CREATE TABLE IF NOT EXISTS orders (id BIGINT PRIMARY KEY, amount BIGINT NOT NULL);
@@ -40,6 +42,7 @@ pub(crate) trait OrderDatabase: Database {
     fn run_statement<'c>(tx: &'c mut Self::Connection, sql: &'static str) -> SqlFuture<'c>;
     fn insert_order(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
     fn insert_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
+    fn insert_checkback_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
     /// Inserts a consumer's row for each order, with one statement.
     fn insert_effects(tx: &mut Self::Connection, orders: Vec<i64>) -> SqlFuture<'_>;
     /// Raises the version of an account, which it creates if necessary. It needs PostgreSQL.
@@ -47,6 +50,7 @@ pub(crate) trait OrderDatabase: Database {
     /// Returns the oldest rows of the outbox.
     fn outbox_rows(&self) -> SqlFuture<'_, Vec<(i64, String)>>;
     fn delete_outbox_rows(&self, ids: Vec<i64>) -> SqlFuture<'_>;
+    fn is_table_empty(&self, table: &'static str) -> SqlFuture<'_, bool>;
     fn publish_in<'c>(
         txn: &'c TxnProducer<Self>,
         tx: &'c mut Self::Connection,
@@ -93,6 +97,13 @@ macro_rules! order_database {
                 })
             }
 
+            fn insert_checkback_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_> {
+                Box::pin(async move {
+                    let insert = sqlx::query(concat!("INSERT INTO checkback_outbox (topic, body) VALUES ", $values));
+                    insert.bind(TOPIC).bind(order.to_string().into_bytes()).execute(tx).await.map(drop)
+                })
+            }
+
             fn insert_effects(tx: &mut Self::Connection, orders: Vec<i64>) -> SqlFuture<'_> {
                 let mut insert = QueryBuilder::<$driver>::new("INSERT INTO effects (id) ");
                 insert.push_values(orders, |mut row, order| {
@@ -118,6 +129,13 @@ macro_rules! order_database {
                 let delete = format!("DELETE FROM outbox WHERE id IN ({})", ids.join(","));
                 let deleted = Executor::execute(self, sqlx::raw_sql(AssertSqlSafe(delete)));
                 Box::pin(async move { deleted.await.map(drop) })
+            }
+
+            fn is_table_empty(&self, table: &'static str) -> SqlFuture<'_, bool> {
+                Box::pin(async move {
+                    let select = format!("SELECT 1 FROM {table} LIMIT 1");
+                    sqlx::query(AssertSqlSafe(select)).fetch_optional(self).await.map(|row| row.is_none())
+                })
             }
 
             fn publish_in<'c>(

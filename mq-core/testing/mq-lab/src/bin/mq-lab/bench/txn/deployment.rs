@@ -2,7 +2,8 @@
 //! A message counts as published when the broker's consumer has received it.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use sqlx::{AssertSqlSafe, Connection, MySqlConnection, PgConnection};
 
 use super::TOPIC;
 use super::case::DatabaseEngine;
-use super::pacer::{CommittedOrder, unix_micros};
+use super::pacer::unix_micros;
 use crate::bench::servers::{ApacheServer, BenchmarkServer, CheckbackServer};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -76,6 +77,12 @@ impl DeployedDatabase {
     }
 }
 
+/// Returns the relay in the directory of another build. A build without the outbox table has a checker in its place.
+pub(crate) fn relay_program(build: &Path) -> Result<PathBuf> {
+    let found = ["txn-relay", "txn-checker"].into_iter().map(|name| build.join(name)).find(|path| path.is_file());
+    found.with_context(|| format!("{} has neither txn-relay nor txn-checker", build.display()))
+}
+
 /// A running broker, with the consumer that reads its messages.
 pub(crate) struct DeployedBroker {
     pub(crate) name_servers: String,
@@ -87,8 +94,13 @@ pub(crate) struct DeployedBroker {
 
 impl DeployedBroker {
     pub(crate) async fn checkback(directory: &Path) -> Result<Self> {
-        let server = CheckbackServer::new(directory, "SYNC_FLUSH")?;
-        Self::start(server.name_server().to_string(), Box::new(server), None).await
+        Self::from_program(directory, None).await
+    }
+
+    /// `program` is the `mq` of another build.
+    pub(crate) async fn from_program(directory: &Path, program: Option<&Path>) -> Result<Self> {
+        let server = CheckbackServer::new(directory, "SYNC_FLUSH")?.with_program(program);
+        Box::pin(Self::start(server.name_server().to_string(), Box::new(server), None)).await
     }
 
     /// `settings` has further lines of its broker.conf.
@@ -110,6 +122,10 @@ impl DeployedBroker {
 
     pub(crate) fn process_id(&self) -> Result<u32> {
         self.server.process_id()
+    }
+
+    pub(crate) fn grpc_address(&self) -> Result<SocketAddr> {
+        self.server.grpc_address()
     }
 }
 
@@ -151,13 +167,6 @@ impl ArrivalRecorder {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(Self { arrivals, _consumer: consumer })
-    }
-
-    /// Waits for all committed orders, and returns the milliseconds from each commit to its arrival.
-    pub(super) async fn latencies_ms(&self, committed: &[CommittedOrder]) -> Result<Vec<f64>> {
-        let ids: Vec<_> = committed.iter().map(|order| order.id).collect();
-        let arrivals = self.take_arrivals(&ids).await?;
-        Ok(committed.iter().map(|order| order.delivery_ms(arrivals[&order.id])).collect())
     }
 
     /// Waits for these orders. Returns every order that has arrived since the last call, with its Unix time in microseconds.

@@ -1,7 +1,7 @@
 //! Runs the service once for each case and round, and turns its output into figures. The cases of one database and
 //! workload take turns on the same servers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -13,6 +13,7 @@ use mq_bench::statistics::{alternating_order, median, percentile};
 use mq_bench::usage;
 use mq_testkit::apache::jvm;
 use mq_testkit::process::workspace;
+use mq_testkit::relay::RelayProcess;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -29,6 +30,8 @@ const ORDERS_PER_RUN: u64 = 1 << 32;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TxnRunStats {
     pub(super) rate: f64,
+    /// Unlike `rate`, it leaves out what only adds to a relay's backlog.
+    pub(super) delivered_rate: f64,
     pub(super) transaction_p50_ms: f64,
     /// From the call of `commit` until the consumer has the message.
     pub(super) delivery_p50_ms: f64,
@@ -40,7 +43,7 @@ pub(super) struct TxnRunStats {
 
 impl fmt::Display for TxnRunStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.0}/s, ", self.rate)?;
+        write!(f, "{:.0}/s, {:.0}/s delivered, ", self.rate, self.delivered_rate)?;
         write!(f, "transaction {:.2} ms, ", self.transaction_p50_ms)?;
         write!(f, "delivery {:.2} ms (p99 {:.1}), ", self.delivery_p50_ms, self.delivery_p99_ms)?;
         write!(f, "service {:.0} µs, broker {:.0} µs", self.service_us, self.broker_us)
@@ -93,22 +96,42 @@ impl TxnBenchDeployment {
         self.last_first_id += ORDERS_PER_RUN;
         let broker = self.apache.as_ref().filter(|_| case.mode == PublishMode::Java).unwrap_or(&self.checkback);
         let command = self.service_command(case, broker, options)?;
+        let relay = if case.mode == PublishMode::RelayProgram { Some(self.start_relay()?) } else { None };
         let ServiceRun { begin, end, mut orders } = run_service(command, broker).await?;
-        orders.retain(|order| (begin.unix_micros..end.unix_micros).contains(&order.commit_unix_micros));
+        let window = begin.unix_micros..end.unix_micros;
+        let seconds = (window.end - window.start) as f64 / 1e6;
+        orders.retain(|order| window.contains(&order.commit_unix_micros));
         ensure!(!orders.is_empty(), "nothing was committed");
+        let ids: Vec<_> = orders.iter().map(|order| order.id).collect();
         let has_messages = case.mode != PublishMode::NoMessage;
-        let deliveries_ms = if has_messages { broker.reader.latencies_ms(&orders).await? } else { Vec::new() };
+        let arrivals = if has_messages { broker.reader.take_arrivals(&ids).await? } else { HashMap::new() };
+        // The next run's relay must not wait for this one's lease.
+        if let Some(mut relay) = relay {
+            relay.stop()?;
+        }
+        let delivered = arrivals.values().filter(|arrival| window.contains(*arrival)).count().min(orders.len());
+        let deliveries_ms: Vec<_> =
+            orders.iter().filter_map(|order| Some(order.delivery_ms(*arrivals.get(&order.id)?))).collect();
         let transactions_ms: Vec<_> =
             orders.iter().filter_map(|order| order.transaction_micros).map(|micros| micros as f64 / 1000.0).collect();
         let count = orders.len() as f64;
         Ok(TxnRunStats {
-            rate: count / ((end.unix_micros - begin.unix_micros) as f64 / 1e6),
+            rate: count / seconds,
+            delivered_rate: delivered as f64 / seconds,
             transaction_p50_ms: median(transactions_ms),
             delivery_p50_ms: median(deliveries_ms.iter().copied()),
             delivery_p99_ms: percentile(deliveries_ms, 99.0),
             service_us: (end.service_cpu - begin.service_cpu).as_secs_f64() * 1e6 / count,
             broker_us: (end.broker_cpu - begin.broker_cpu).as_secs_f64() * 1e6 / count,
         })
+    }
+
+    fn start_relay(&self) -> Result<RelayProcess> {
+        let name_servers = self.checkback.name_servers.as_str();
+        let arguments = ["--create-tables", "--database", self.database.url.as_str(), "--nameserver", name_servers];
+        let mut relay = RelayProcess::new(self.directory.path(), &arguments)?;
+        relay.start()?;
+        Ok(relay)
     }
 
     fn service_command(&self, case: TxnCase, broker: &DeployedBroker, options: &TxnBenchOptions) -> Result<Command> {

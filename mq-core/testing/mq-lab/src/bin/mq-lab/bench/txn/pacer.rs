@@ -38,7 +38,7 @@ pub(crate) struct CommittedOrder {
     pub(crate) commit_unix_micros: u64,
     /// From the call of `begin` until `commit` returned. Not every service reports it.
     pub(crate) transaction_micros: Option<u64>,
-    /// The duration of `commit` alone. Only the Spring service reports it.
+    /// The duration of `commit` alone. Only the services of `languages` report it.
     pub(crate) commit_micros: Option<u64>,
 }
 

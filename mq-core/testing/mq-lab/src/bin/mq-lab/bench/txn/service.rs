@@ -6,7 +6,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use futures_util::future::try_join_all;
 use rand::rngs::SmallRng;
@@ -21,9 +21,10 @@ use txn_sdk::{Database, Message, Transaction, TxnProducer};
 use super::TOPIC;
 use super::case::{ACCOUNTS, PublishMode, Workload};
 use super::database::{OrderDatabase, RELAY_ROWS, execute_with_sea_orm};
+use super::deployment::TIMEOUT;
 use super::pacer::{CommittedOrder, OrderPacer, unix_micros};
 
-/// How often the relay polls.
+/// How often the hand-written relay polls.
 const RELAY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
@@ -108,6 +109,8 @@ enum Publisher<D: OrderDatabase> {
     BeginThenPublish(TxnProducer<D>),
     InCommitOrder(TxnProducer<D>),
     CallerTransaction(TxnProducer<D>),
+    SdkOutbox(TxnProducer<D>),
+    RelayProgram,
     Outbox { relay: JoinHandle<()>, wakeup: Option<Arc<Notify>> },
 }
 
@@ -127,6 +130,8 @@ impl<D: OrderDatabase> OrderService<D> {
             PublishMode::BeginThenPublish => Publisher::BeginThenPublish(sdk.build().await?),
             PublishMode::InCommitOrder => Publisher::InCommitOrder(sdk.build().await?),
             PublishMode::CallerTransaction => Publisher::CallerTransaction(sdk.build().await?),
+            PublishMode::SdkOutbox => Publisher::SdkOutbox(sdk.outbox().build().await?),
+            PublishMode::RelayProgram => Publisher::RelayProgram,
             PublishMode::PolledOutbox | PublishMode::WokenOutbox => {
                 let producer = mq_client::Producer::builder(&options.name_servers).group("bench-relay").build().await?;
                 let wakeup = Arc::new(Notify::new());
@@ -159,7 +164,7 @@ impl<D: OrderDatabase> OrderService<D> {
     async fn place(&self, order: u64) -> Result<u64> {
         match &self.publisher {
             Publisher::NoMessage => commit_own::<D>(self.begin_own_order(order).await?).await,
-            Publisher::BeginWith(txn) => {
+            Publisher::BeginWith(txn) | Publisher::SdkOutbox(txn) => {
                 let mut tx = txn.begin_with(message(order)).await?;
                 self.run_statements(&mut tx, order).await?;
                 commit(tx).await
@@ -185,6 +190,11 @@ impl<D: OrderDatabase> OrderService<D> {
             Publisher::CallerTransaction(txn) => {
                 let mut tx = self.begin_own_order(order).await?;
                 D::publish_in(txn, &mut tx, message(order)).await?;
+                commit_own::<D>(tx).await
+            }
+            Publisher::RelayProgram => {
+                let mut tx = self.begin_own_order(order).await?;
+                D::insert_checkback_outbox_row(&mut tx, order).await?;
                 commit_own::<D>(tx).await
             }
             Publisher::Outbox { wakeup, .. } => {
@@ -233,15 +243,24 @@ impl<D: OrderDatabase> OrderService<D> {
             | Publisher::CallerTransaction(txn) => {
                 txn.shutdown().await;
             }
+            Publisher::SdkOutbox(txn) => {
+                self.wait_until_empty("checkback_outbox").await?;
+                txn.shutdown().await;
+            }
+            Publisher::RelayProgram => self.wait_until_empty("checkback_outbox").await?,
             Publisher::Outbox { relay, .. } => {
-                while !self.database.outbox_rows().await?.is_empty() {
-                    if relay.is_finished() {
-                        bail!("the relay has ended, and the outbox is not empty");
-                    }
-                    sleep(RELAY_INTERVAL).await;
-                }
+                self.wait_until_empty("outbox").await?;
                 relay.abort();
             }
+        }
+        Ok(())
+    }
+
+    async fn wait_until_empty(&self, table: &'static str) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        while !self.database.is_table_empty(table).await? {
+            ensure!(Instant::now() < deadline, "the relay has not emptied the table {table} within {TIMEOUT:?}");
+            sleep(RELAY_INTERVAL).await;
         }
         Ok(())
     }

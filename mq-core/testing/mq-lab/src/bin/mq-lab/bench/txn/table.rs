@@ -7,8 +7,8 @@ use mq_bench::goals::{Goal, Measurement};
 use super::TxnBenchOptions;
 use super::case::DatabaseEngine::{self, MariaDb, Postgres, Sqlite};
 use super::case::PublishMode::{
-    self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, SeaOrm,
-    WokenOutbox,
+    self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, RelayProgram,
+    SdkOutbox, SeaOrm, WokenOutbox,
 };
 use super::case::Workload::{self, FixedRate, FullLoad, HotAccount, ManyAccounts, SlowStatements};
 use super::case::{ACCOUNTS, ServiceVariant, TxnCase};
@@ -20,6 +20,8 @@ pub(super) enum TxnTable {
     Throughput,
     /// The SDK's ways to publish, beside no message and beside outbox tables.
     HalfMessages,
+    /// The SDK's outbox and the program `txn-relay` on PostgreSQL beside a polled outbox, with their goals.
+    Outbox,
     /// Latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
     Alternatives,
     /// Transactions in commit order beside unordered ones, and the ordered consumer, with their goals.
@@ -33,6 +35,7 @@ impl TxnTable {
         match self {
             Self::Throughput => throughput(),
             Self::HalfMessages => [half_messages(), late_publishing()].concat(),
+            Self::Outbox => outbox(),
             Self::Alternatives => alternatives(),
             Self::CommitOrder => commit_order(),
             Self::Builds => builds(),
@@ -45,6 +48,7 @@ impl TxnTable {
 struct Metric(&'static str, fn(&TxnRunStats) -> f64);
 
 const THROUGHPUT: Metric = Metric("transactions/s", |run| run.rate);
+const DELIVERED_THROUGHPUT: Metric = Metric("transactions/s that reach the consumer", |run| run.delivered_rate);
 const TRANSACTION_TIME: Metric = Metric("transaction, p50 ms", |run| run.transaction_p50_ms);
 const DELIVERY_P50: Metric = Metric("commit to consumer, p50 ms", |run| run.delivery_p50_ms);
 const DELIVERY_P99: Metric = Metric("commit to consumer, p99 ms", |run| run.delivery_p99_ms);
@@ -92,6 +96,21 @@ fn late_publishing() -> Vec<ComparisonRow> {
         rows.extend(latencies.map(|row| ComparisonRow { case: TxnCase { mode, ..row.case }, ..row }));
     }
     rows
+}
+
+fn outbox() -> Vec<ComparisonRow> {
+    let rows = [
+        (FullLoad, SdkOutbox, DELIVERED_THROUGHPUT, Some(Goal::RatioAtLeast(0.9))),
+        (FullLoad, SdkOutbox, THROUGHPUT, None),
+        (FixedRate, SdkOutbox, DELIVERY_P50, Some(Goal::RatioAtMost(0.25))),
+        (FixedRate, RelayProgram, DELIVERY_P50, Some(Goal::RatioAtMost(0.25))),
+    ];
+    Vec::from(rows.map(|(workload, mode, metric, goal)| ComparisonRow {
+        case: TxnCase::new(Postgres, workload, mode),
+        metric,
+        reference: Reference::Mode(PolledOutbox),
+        goal,
+    }))
 }
 
 fn alternatives() -> Vec<ComparisonRow> {

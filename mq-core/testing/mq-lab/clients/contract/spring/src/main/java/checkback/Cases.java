@@ -1,7 +1,6 @@
 package checkback;
 
 import io.checkback.spring.Checkback;
-import io.checkback.spring.CheckbackException;
 import io.checkback.spring.PublishOptions;
 import java.time.Duration;
 import java.util.List;
@@ -37,16 +36,10 @@ record Cases(Checkback checkback, Orders orders, String topic) {
 
     private void runInTransaction(String name, String key, TransactionStatus status) {
         switch (name) {
-            case "commit", "stop-after-marker", "stop-after-half", "stop-before-commit", "stop-after-commit" ->
-                insertAndPublish(key);
-            case "other-database" -> insertAndPublish(key);
+            case "commit", "stop-before-commit", "stop-after-commit" -> insertAndPublish(key);
             case "read-first" -> {
                 orders.jdbc.queryForObject("SELECT count(*) FROM orders", Long.class);
                 Run.stop(key);
-                publishWithOptions(Run.CURRENT.get());
-            }
-            case "deposit" -> {
-                orders.deposit();
                 publishWithOptions(Run.CURRENT.get());
             }
             case "first-commit" -> {
@@ -56,10 +49,6 @@ record Cases(Checkback checkback, Orders orders, String topic) {
             case "first-exception" -> {
                 runInTransaction("first-commit", key, status);
                 throw new IllegalStateException("the business logic failed");
-            }
-            case "first-send-fails" -> {
-                swallow(CheckbackException.class, () -> checkback.publish("no such topic!", key));
-                orders.insert(key);
             }
             case "twice" -> {
                 insertAndPublish(key + "-1");
@@ -84,9 +73,9 @@ record Cases(Checkback checkback, Orders orders, String topic) {
                 swallow(DataAccessException.class, () -> orders.insertAtOnce(key));
             }
             case "savepoint" -> rollBackToSavepoint(() -> insertAndPublish(key));
-            case "send-fails" -> {
+            case "publish-fails" -> {
                 orders.insert(key);
-                swallow(CheckbackException.class, () -> checkback.publish("no such topic!", key));
+                checkback.publish("no such topic!", key);
             }
             case "nested" -> {
                 insertAndPublish(key + "-1");
@@ -97,10 +86,7 @@ record Cases(Checkback checkback, Orders orders, String topic) {
                 orders.nested(() -> insertAndPublish(key));
                 throw new IllegalStateException("the business logic failed");
             }
-            case "nested-send-fails" -> {
-                orders.insert(key);
-                swallow(CheckbackException.class, () -> orders.nested(() -> checkback.publish("no such topic!", key)));
-            }
+            case "two-statements" -> orders.jdbc.execute("SELECT 1; SELECT 2");
             case "publish" -> publishWithOptions(Run.CURRENT.get());
             case "steps" -> Run.CURRENT.get().arguments().forEach(this::runStep);
             case "book" -> book(Long.parseLong(key), Run.CURRENT.get().arguments(), status);
@@ -134,7 +120,6 @@ record Cases(Checkback checkback, Orders orders, String topic) {
             case "publish" -> publish(key);
             case "read" -> orders.jdbc.queryForObject("SELECT COUNT(*) FROM orders", Long.class);
             case "batch" -> orders.jdbc.batchUpdate(insert, List.<Object[]>of(new Object[] {key}));
-            case "caught" -> swallow(DataAccessException.class, () -> orders.insertAtOnce(key));
             case "skip-rewrite" -> orders.jdbc.update("/* SHARDINGSPHERE_HINT: SKIP_SQL_REWRITE=true */ " + insert, key);
             default -> throw new IllegalArgumentException("unknown step " + step);
         }
@@ -174,7 +159,7 @@ record Cases(Checkback checkback, Orders orders, String topic) {
         }));
     }
 
-    void insertAndPublish(String key) {
+    private void insertAndPublish(String key) {
         orders.insert(key);
         publish(key);
     }

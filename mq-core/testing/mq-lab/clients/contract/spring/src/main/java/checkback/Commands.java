@@ -4,12 +4,10 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.stream.Collectors.joining;
 
 import io.checkback.spring.Checkback;
-import io.checkback.spring.CheckbackProperties;
-import io.checkback.spring.CheckbackRecorder;
 import io.checkback.spring.ConsumerOptions;
 import io.checkback.spring.Inbox;
-import io.checkback.spring.PayloadCodec;
 import io.checkback.spring.RocketMqClients;
+import io.checkback.spring.TestOutbox;
 import io.opentelemetry.api.trace.Span;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -17,7 +15,6 @@ import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.flywaydb.core.Flyway;
 import org.springframework.context.ApplicationContext;
-import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
 
 /** Executes the harness's commands with the beans of the application. */
@@ -25,8 +22,6 @@ final class Commands {
     private final ApplicationContext context;
     private final Orders orders;
     private final Cases cases;
-    private final Cases recordedCases;
-    private final CheckbackRecorder recorder = new CheckbackRecorder();
     /** The bodies whose handlers no longer fail. */
     private final Set<String> allowed = ConcurrentHashMap.newKeySet();
     private volatile DefaultMQPushConsumer consumer;
@@ -36,7 +31,6 @@ final class Commands {
         var topic = context.getEnvironment().getRequiredProperty("driver.topic");
         orders = Orders.of(context);
         cases = new Cases(context.getBean(Checkback.class), orders, topic);
-        recordedCases = new Cases(recorder.recording(newCheckback(orders.transactions)), orders, topic);
     }
 
     /** Returns the response, without the key. */
@@ -46,7 +40,7 @@ final class Commands {
                 return "published " + recordCases(run.key());
             }
             case "misuse" -> {
-                return "followed " + new Misuse(cases, run.key()).followAllAdvice(this::newCheckback);
+                return "rejected " + String.join(",", new Misuse(cases).run());
             }
             case "consume" -> consume(run);
             case "close-consumer" -> consumer.shutdown();
@@ -60,16 +54,11 @@ final class Commands {
         allowed.add(body);
     }
 
-    private Checkback newCheckback(PlatformTransactionManager transactions) {
-        return new Checkback(context.getBean(CheckbackProperties.class).group(), transactions,
-                context.getBean(RocketMqClients.class), context.getBean(PayloadCodec.class));
-    }
-
     private String recordCases(String key) {
-        recorder.clear();
-        recordedCases.run("nested", key);
-        Cases.swallow(IllegalStateException.class, () -> recordedCases.run("exception", key + "-4"));
-        return recorder.published().stream().map(message -> message.payload().toString()).collect(joining(","));
+        cases.run("nested", key);
+        Cases.swallow(IllegalStateException.class, () -> cases.run("exception", key + "-4"));
+        var published = new TestOutbox(orders.jdbc.getDataSource()).published();
+        return published.stream().map(TestOutbox.PublishedMessage::text).collect(joining(","));
     }
 
     private void migrate(String directory) {

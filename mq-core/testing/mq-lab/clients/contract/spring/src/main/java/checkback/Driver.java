@@ -2,18 +2,11 @@ package checkback;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import io.checkback.spring.CheckbackProperties;
-import io.checkback.spring.RocketMqClients;
-import io.checkback.spring.TracePropagation;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.util.List;
-import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
-import org.springframework.context.annotation.Bean;
-import org.springframework.core.env.Environment;
-import org.springframework.util.StringUtils;
 
 /** Reads the harness's commands from stdin, runs each in a thread, and prints its outcome. The profile is the variant. */
 @SpringBootApplication(proxyBeanMethods = false)
@@ -32,27 +25,6 @@ public class Driver {
             }
         }
         System.exit(0);
-    }
-
-    /** With TLS or a user, the starter's own producer is under test. It cannot stop around its send. */
-    @Bean
-    RocketMqClients clients(CheckbackProperties properties, TracePropagation tracing, Environment environment) {
-        if (StringUtils.hasText(properties.tlsCaFile()) || StringUtils.hasText(properties.accessKey())) {
-            return new RocketMqClients(properties, tracing);
-        }
-        var nameServer = properties.nameServer();
-        int timeoutMs = Math.toIntExact(properties.sendTimeout().toMillis());
-        return new RocketMqClients(properties, tracing) {
-            @Override
-            public DefaultMQProducer producer() {
-                var producer = environment.matchesProfiles("control") ? new ControlProducer() : new StoppingProducer();
-                producer.setProducerGroup("driver-sender");
-                producer.setNamesrvAddr(nameServer);
-                producer.setSendMsgTimeout(timeoutMs);
-                producer.setMqClientApiTimeout(timeoutMs);
-                return producer;
-            }
-        };
     }
 
     private static void execute(Commands commands, Run run) {

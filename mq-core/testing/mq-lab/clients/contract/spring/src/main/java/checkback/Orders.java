@@ -32,7 +32,7 @@ class Orders {
         var variant = context.getEnvironment().getActiveProfiles()[0];
         return switch (variant) {
             case "jdbc" -> new Orders(context);
-            case "jpa", "control" -> new Jpa(context);
+            case "jpa" -> new Jpa(context);
             case "mybatis" -> new MyBatis(context);
             case "jooq" -> new Jooq(context);
             default -> throw new IllegalArgumentException("unknown variant " + variant);
@@ -50,10 +50,6 @@ class Orders {
 
     void insertAtOnce(String key) {
         jdbc.update("INSERT INTO orders (order_key) VALUES (?)", key);
-    }
-
-    void deposit() {
-        jdbc.update("UPDATE wallet SET amount = amount + 1 WHERE id = 1");
     }
 
     /** Writes and forgets the entities, so that only the database can detect a duplicate. */
@@ -78,11 +74,6 @@ class Orders {
         @Override
         void insert(String key) {
             entities.persist(new Order(key));
-        }
-
-        @Override
-        void deposit() {
-            entities.find(Wallet.class, 1).amount++;
         }
 
         @Override

@@ -36,7 +36,7 @@ class Routing {
             // Many routers choose the primary only in a transaction.
             return TransactionSynchronizationManager.isActualTransactionActive() ? SHARD.get() : null;
         }
-        return run.name().equals("other-database") ? run.key() : run.option("database").orElse(null);
+        return run.option("database").orElse(null);
     }
 
     @Bean

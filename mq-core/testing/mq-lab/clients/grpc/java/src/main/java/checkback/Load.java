@@ -14,11 +14,9 @@ import java.util.UUID;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
 import org.apache.rocketmq.client.apis.producer.Producer;
-import org.apache.rocketmq.client.apis.producer.TransactionResolution;
 
 /**
  * The load of {@code make test-kubernetes}. {@code send ENDPOINT TOPIC} sends until it is killed, and prints each acknowledged body.
- * {@code publish ENDPOINT TOPIC DATABASE IDS} sends a half message of the SQL contract for each line of IDS, which is also its body.
  * {@code verify ENDPOINT TOPIC GROUP FILE} fails unless the group receives every body in that file.
  */
 final class Load {
@@ -37,8 +35,6 @@ final class Load {
             var fixture = new Fixture(args[1], args[2]);
             if (args[0].equals("send")) {
                 send(fixture);
-            } else if (args[0].equals("publish")) {
-                publish(fixture, args[3], args[4].split("\n"));
             } else {
                 verify(fixture, args[3], new TreeSet<>(Files.readAllLines(Path.of(args[4]))));
             }
@@ -61,15 +57,6 @@ final class Load {
             } catch (Exception failure) {
                 System.err.println("failed " + Instant.now() + " " + Checks.describe(failure));
             }
-        }
-    }
-
-    private static void publish(Fixture fixture, String database, String[] ids) throws Exception {
-        Producer producer = retry(() -> fixture.producer(message -> TransactionResolution.UNKNOWN));
-        for (String id : ids) {
-            var message = fixture.message(id).addProperty("CHECKBACK_TX_ID", id).addProperty("CHECKBACK_DATABASE", database);
-            message.addProperty("CHECKBACK_CHECKER_GROUP", fixture.name);
-            retry(() -> producer.send(message.build(), producer.beginTransaction()));
         }
     }
 

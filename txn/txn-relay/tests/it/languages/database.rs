@@ -1,0 +1,125 @@
+//! A service's database on PostgreSQL or MySQL, with the business tables of the drivers.
+
+use std::ops::Range;
+use std::process::Command;
+
+use mq_test_support::{equal, eventually};
+use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
+use mq_testkit::database_proxy::CuttingProxy;
+use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
+
+enum AnyPool {
+    Postgres(PgPool),
+    MySql(MySqlPool),
+}
+
+impl AnyPool {
+    fn open(kind: DatabaseKind, url: &str) -> Self {
+        match kind {
+            DatabaseKind::Postgres => Self::Postgres(PgPool::connect_lazy(url).unwrap()),
+            DatabaseKind::MariaDb | DatabaseKind::MySql => Self::MySql(MySqlPool::connect_lazy(url).unwrap()),
+        }
+    }
+
+    async fn execute(&self, sql: &str) {
+        let statement = sqlx::raw_sql(AssertSqlSafe(sql));
+        let executed = match self {
+            Self::Postgres(pool) => statement.execute(pool).await.map(drop),
+            Self::MySql(pool) => statement.execute(pool).await.map(drop),
+        };
+        executed.unwrap_or_else(|error| panic!("{sql}: {error}"));
+    }
+}
+
+pub(super) struct ServiceDatabase {
+    pub(super) kind: DatabaseKind,
+    pub(super) name: String,
+    /// Relays connect to the server's socket.
+    pub(super) url: String,
+    /// Services connect through the proxy.
+    pub(super) proxy: CuttingProxy,
+    pool: AnyPool,
+}
+
+impl ServiceDatabase {
+    /// Creates it on the server that the tests of a run share.
+    pub(super) async fn create(kind: DatabaseKind) -> Self {
+        let server = SharedDatabaseServer::get(kind, &[]).unwrap();
+        Self::create_at(kind, |name| server.url(name)).await
+    }
+
+    /// `url_of` returns the URL of one of the server's databases, or of its default one.
+    pub(super) async fn create_at(kind: DatabaseKind, url_of: impl Fn(Option<&str>) -> String) -> Self {
+        Self::create_named(kind, format!("shop_{:016x}", rand::random::<u64>()), url_of).await
+    }
+
+    pub(super) async fn create_named(
+        kind: DatabaseKind,
+        name: String,
+        url_of: impl Fn(Option<&str>) -> String,
+    ) -> Self {
+        AnyPool::open(kind, &url_of(None)).execute(&format!("CREATE DATABASE {name}")).await;
+        let url = url_of(Some(&name));
+        let pool = AnyPool::open(kind, &url);
+        pool.execute("CREATE TABLE orders (order_key VARCHAR(100) PRIMARY KEY)").await;
+        // It has no unique key, so that a repeated effect is visible.
+        pool.execute("CREATE TABLE effects (order_key VARCHAR(100) NOT NULL)").await;
+        let proxy = CuttingProxy::start(&url).await.unwrap();
+        Self { kind, name, url, proxy, pool }
+    }
+
+    /// Creates the `checkback_*` tables as a migration does, without a relay.
+    pub(super) async fn create_tables(&self) {
+        self.execute(&schema(self.kind, &[])).await;
+    }
+
+    pub(super) async fn execute(&self, sql: &str) {
+        self.pool.execute(sql).await;
+    }
+
+    /// Returns the result of a query with one column of text.
+    pub(super) async fn texts(&self, sql: &'static str) -> Vec<String> {
+        match &self.pool {
+            AnyPool::Postgres(pool) => sqlx::query_scalar(sql).fetch_all(pool).await.unwrap(),
+            AnyPool::MySql(pool) => sqlx::query_scalar(sql).fetch_all(pool).await.unwrap(),
+        }
+    }
+
+    /// Returns the message keys of each row of the outbox, oldest first.
+    pub(super) async fn outbox_keys(&self) -> Vec<String> {
+        let sql = match self.kind {
+            DatabaseKind::Postgres => "SELECT COALESCE(message_keys, '') FROM checkback_outbox ORDER BY seq",
+            _ => "SELECT CAST(COALESCE(message_keys, '') AS CHAR) FROM checkback_outbox ORDER BY seq",
+        };
+        self.texts(sql).await
+    }
+
+    pub(super) async fn effects(&self) -> Vec<String> {
+        self.texts("SELECT order_key FROM effects ORDER BY order_key").await
+    }
+
+    /// Waits until each number has exactly one effect. It ignores other effects.
+    pub(super) async fn wait_for_effects(&self, numbers: Range<usize>) {
+        let mut expected: Vec<_> = numbers.map(|number| number.to_string()).collect();
+        expected.sort();
+        eventually("each message has one effect", async || {
+            let mut effects = self.effects().await;
+            effects.retain(|effect| expected.contains(effect));
+            equal(&effects, &expected)
+        })
+        .await;
+    }
+
+    pub(super) async fn orders(&self) -> Vec<String> {
+        self.texts("SELECT order_key FROM orders ORDER BY order_key").await
+    }
+}
+
+/// Returns what `txn-relay schema` prints.
+pub(super) fn schema(kind: DatabaseKind, flags: &[&str]) -> String {
+    let engine = if kind == DatabaseKind::Postgres { "postgres" } else { "mysql" };
+    let mut command = Command::new(env!("CARGO_BIN_EXE_txn-relay"));
+    let output = command.args(["schema", engine]).args(flags).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}

@@ -1,0 +1,61 @@
+//! One relay with the JDBC URLs and schemas of services on different engines.
+
+use std::process::Command;
+
+use mq_testkit::database::DatabaseKind;
+use mq_testkit::relay::RelayProcess;
+use url::Url;
+
+use super::database::ServiceDatabase;
+use super::deployment::Deployment;
+
+fn jdbc_url(database: &ServiceDatabase, scheme: &str, name: &str) -> String {
+    let url = Url::parse(&database.proxy.url).unwrap();
+    format!("jdbc:{scheme}://127.0.0.1:{}/{name}?user={}&tcpKeepAlive=true", url.port().unwrap(), url.username())
+}
+
+#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+async fn relay_finds_the_schemas_of_jdbc_urls() {
+    let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, "").await;
+    let postgres = &deployment.database;
+    let mysql = ServiceDatabase::create(DatabaseKind::MySql).await;
+    postgres.execute(r#"CREATE SCHEMA "Billing"; CREATE SCHEMA stock"#).await;
+    let postgres_url = jdbc_url(postgres, "postgresql", &postgres.name);
+    let mysql_url = jdbc_url(&mysql, "mysql", "") + "&sslMode=DISABLED";
+    let config = format!(
+        "[[database]]\nurl = '{postgres_url}'\nschema = 'Billing'\n\
+         [[database]]\nurl = '{postgres_url}&currentSchema=stock'\n\
+         [[database]]\nurl_env = 'ORDERS_URL'\nschema = '{}'\n",
+        mysql.name
+    );
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("relay.toml");
+    std::fs::write(&file, config).unwrap();
+    let arguments = ["--config", file.to_str().unwrap(), "--create-tables", "--nameserver", &deployment.name_server];
+    let relay = RelayProcess::new(directory.path(), &arguments);
+    relay.unwrap().with_environment(&[("ORDERS_URL", mysql_url.clone())]).start().unwrap();
+    let schemas = "SELECT schemaname::text FROM pg_tables WHERE tablename = 'checkback_marker' ORDER BY 1";
+    assert_eq!(postgres.texts(schemas).await, ["Billing", "stock"]);
+
+    for (database, url, schema, query) in [
+        (postgres, postgres_url.as_str(), "stock", "SELECT encode(id, 'hex') FROM stock.checkback_database"),
+        (&mysql, mysql_url.as_str(), mysql.name.as_str(), "SELECT lower(hex(id)) FROM checkback_database"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_txn-relay"));
+        let output = command.args(["new-identity", "--database", url, "--schema", schema]).output().unwrap();
+        let id = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(database.texts(query).await, [id.trim()]);
+    }
+
+    // Neither server has a trusted certificate.
+    let mysql_url = jdbc_url(&mysql, "mysql", &mysql.name);
+    for url in [
+        format!("{postgres_url}&currentSchema=stock&ssl=TRUE"),
+        format!("{mysql_url}&verifyServerCertificate=yes"),
+        format!("{mysql_url}&sslmode=verify-full"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_txn-relay"));
+        let output = command.args(["new-identity", "--database", &url]).output().unwrap();
+        assert!(!output.status.success(), "{url}");
+    }
+}

@@ -1,0 +1,62 @@
+//! The Spring starter replaces the official consumer's TLS context. Boot 4 and 3.5 have different versions of Netty.
+
+#![allow(clippy::disallowed_types, reason = "the test forwards raw sockets")]
+
+use std::net::SocketAddr;
+
+use mq_test_support::eventually;
+use mq_testkit::database::DatabaseKind;
+use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::security::TestSecurity;
+use mq_testkit::service::Variant;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::database::ServiceDatabase;
+use super::deployment::{CONSUMER_GROUP, Deployment};
+use super::test_rows;
+
+test_rows!(server_needs_the_right_ca_and_name: spring(SPRING_JDBC, Postgres), spring_3(SPRING_3_JDBC, Postgres));
+
+async fn server_needs_the_right_ca_and_name(variant: Variant, kind: DatabaseKind) {
+    let cluster = NamesCluster::start(NamesOptions { names: 1, secure: true, ..NamesOptions::default() }).unwrap();
+    let mut deployment = Deployment::in_cluster(ServiceDatabase::create(kind).await, &cluster);
+    let _relay = deployment.start_relay();
+    let own_ca = cluster.security().unwrap();
+    let other_ca = TestSecurity::new(&cluster.directory().join("other")).unwrap();
+    // The certificate names `localhost`, and 127.0.0.1, which is the broker's address in routes.
+    let own_name = format!("localhost:{}", cluster.name_server().port());
+    let other_name = forward("127.0.0.2:0", cluster.name_server()).await.to_string();
+
+    for (key, ca, name_server, rejection) in [
+        ("wrong-ca", &other_ca, &own_name, Some("PKIX path")),
+        ("wrong-name", own_ca, &other_name, Some("No subject alternative names matching IP address 127.0.0.2")),
+        ("right", own_ca, &own_name, None),
+    ] {
+        deployment.environment = ca.user_environment(NamesCluster::USER);
+        deployment.name_server.clone_from(name_server);
+        let mut service = deployment.driver(variant).await;
+        let response = service.run("consume", CONSUMER_GROUP).await;
+        if let Some(reason) = rejection {
+            assert!(response.starts_with("error"), "{key}: {response}");
+            eventually(format!("the log says: {reason}"), async || service.output().contains(reason)).await;
+        } else {
+            assert_eq!(response, "done");
+            assert_eq!(service.run("commit", key).await, "done");
+            eventually("the message is consumed", async || deployment.database.effects().await == [key]).await;
+        }
+    }
+}
+
+/// Gives `server` a second address until the test ends.
+async fn forward(address: &str, server: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind(address).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await
+            });
+        }
+    });
+    address
+}

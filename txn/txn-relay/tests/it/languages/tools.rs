@@ -1,0 +1,64 @@
+//! The tools around a service: migration tools, and the libraries' test helpers.
+
+use std::fs;
+
+use mq_test_support::{eventually, matching};
+use mq_testkit::database::DatabaseKind;
+use mq_testkit::service::Variant;
+
+use super::crash_table::{BOTH, Outcomes, assert_settles};
+use super::database::{ServiceDatabase, schema};
+use super::deployment::Deployment;
+use super::test_rows;
+
+test_rows!(migration_creates_the_tables_that_service_and_relay_wait_for:
+    flyway_on_postgres(SPRING_JDBC, Postgres),
+    flyway_on_mysql(SPRING_JDBC, MySql),
+    goose_on_postgres(GO_SQL, Postgres),
+    goose_on_mysql(GO_SQL, MySql),
+    alembic_on_postgres(PYTHON_SQLALCHEMY, Postgres),
+    alembic_on_mysql(PYTHON_SQLALCHEMY, MySql),
+    django(PYTHON_DJANGO, Postgres),
+);
+
+async fn migration_creates_the_tables_that_service_and_relay_wait_for(variant: Variant, kind: DatabaseKind) {
+    let migrations = tempfile::tempdir().unwrap();
+    match variant.language {
+        "spring" => fs::write(migrations.path().join("V2__checkback.sql"), schema(kind, &[])).unwrap(),
+        "go" => fs::write(migrations.path().join("00002_checkback.sql"), schema(kind, &["--goose"])).unwrap(),
+        _ => {} // The Python package contains its migrations.
+    }
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let mut service = deployment.driver(variant).await;
+    let mut relay = deployment.relay_with(&deployment.database, &[]);
+    relay.spawn().unwrap();
+    let waits = async || matching(relay.log(), |log| log.contains("the relay waits for them"));
+    eventually("the relay waits for its tables", waits).await;
+    assert!(!relay.is_ready());
+    let response = service.run("commit", "before").await;
+    assert!(response.starts_with("error") && response.contains("checkback_"), "{response}");
+
+    assert_eq!(service.run(&format!("migrate {}", migrations.path().display()), "migration").await, "done");
+    eventually("the relay is ready", async || relay.is_ready()).await;
+    // On MySQL an ordered message uses further tables, and on PostgreSQL a trigger.
+    assert_eq!(service.run("publish order=account", "after").await, "done");
+    assert_settles(&deployment, &Outcomes::from([("after".to_owned(), BOTH)])).await;
+}
+
+test_rows!(helper_reports_committed_messages_without_a_broker:
+    spring_on_postgres(SPRING_JPA, Postgres),
+    spring_on_mysql(SPRING_JDBC, MySql),
+    go_on_postgres(GO_GORM, Postgres),
+    go_on_mysql(GO_SQL, MySql),
+    python_django(PYTHON_DJANGO, Postgres),
+    python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
+    python_on_mysql(PYTHON_SQLALCHEMY, MySql),
+);
+
+async fn helper_reports_committed_messages_without_a_broker(variant: Variant, kind: DatabaseKind) {
+    let deployment = Deployment::prepare(ServiceDatabase::create(kind).await, "");
+    deployment.database.create_tables().await;
+    let mut service = deployment.driver(variant).await;
+    assert_eq!(service.run("record", "order").await, "published order-1,order-3");
+    assert_eq!(deployment.database.orders().await, ["order-1", "order-3"]);
+}
