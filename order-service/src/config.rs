@@ -9,9 +9,10 @@ use shop_platform::arguments::{ListenArgs, ReadinessProbeArgs};
 use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::http::MerchantKey;
-use shop_platform::publisher::CheckbackOptions;
+use shop_platform::publisher::PublisherOptions;
 use shop_platform::service::ServiceContext;
 use shop_platform::signature::Secret;
+use txn_sdk::PublishMode;
 
 use crate::orders::users::PresetUser;
 use crate::schemas::ServiceName;
@@ -77,7 +78,7 @@ pub struct RepublishArgs {
     #[arg(long, env = "CLOSE_AFTER_SECONDS", default_value = "1800", value_parser = clap::value_parser!(u64).range(1..=259_200))]
     pub close_after_seconds: u64,
     #[command(flatten)]
-    pub checks: CheckbackArgs,
+    pub publishing: PublisherArgs,
 }
 
 /// A service that publishes messages with its transactions.
@@ -108,7 +109,7 @@ pub struct CommonServiceArgs {
     #[arg(long, env = "MAX_RETRIES", default_value = "3600")]
     pub max_retries: u32,
     #[command(flatten)]
-    pub checks: CheckbackArgs,
+    pub publishing: PublisherArgs,
 }
 
 impl CommonServiceArgs {
@@ -124,7 +125,7 @@ impl CommonServiceArgs {
             clock: Clock::system(),
             name_servers: self.namesrv_addr,
             access: AccessControl::new(Clock::system(), self.session_key, self.admin_token),
-            checks: self.checks.into(),
+            publishing: self.publishing.into(),
             max_retries: self.max_retries,
         };
         Ok((listener, context))
@@ -154,7 +155,10 @@ pub struct ServeArgs {
 
 /// Settings of a service that publishes messages with its transactions.
 #[derive(Debug, Args)]
-pub struct CheckbackArgs {
+pub struct PublisherArgs {
+    /// Publish through the outbox instead of half messages, and be ready while no broker runs.
+    #[arg(long, env = "OUTBOX")]
+    pub outbox: bool,
     /// The broker's `transactionCheckInterval` in milliseconds.
     #[arg(long, env = "CHECK_INTERVAL_MS", default_value = "30000")]
     pub check_interval_ms: u64,
@@ -163,10 +167,13 @@ pub struct CheckbackArgs {
     pub transaction_deadline_ms: u64,
 }
 
-impl From<CheckbackArgs> for CheckbackOptions {
-    fn from(args: CheckbackArgs) -> CheckbackOptions {
-        let interval = Duration::from_millis(args.check_interval_ms);
-        CheckbackOptions { interval, deadline: Duration::from_millis(args.transaction_deadline_ms) }
+impl From<PublisherArgs> for PublisherOptions {
+    fn from(args: PublisherArgs) -> PublisherOptions {
+        PublisherOptions {
+            mode: if args.outbox { PublishMode::Outbox } else { PublishMode::HalfMessages },
+            check_interval: Duration::from_millis(args.check_interval_ms),
+            deadline: Duration::from_millis(args.transaction_deadline_ms),
+        }
     }
 }
 

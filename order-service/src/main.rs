@@ -97,7 +97,7 @@ async fn republish(args: RepublishArgs) -> anyhow::Result<()> {
         PublishingService::RedPackets => (red_packets::GROUP, red_packets::PUBLISHED_TOPICS),
     };
     let db = database::connect(&args.database_url).await?;
-    let txn = publisher::connect(&args.namesrv_addr, &db, args.checks.into(), group, topics).await?;
+    let txn = publisher::connect(&args.namesrv_addr, &db, args.publishing.into(), group, topics).await?;
     let republisher = Republisher { db, txn, since_ms: args.since.as_millisecond() };
     let published = match args.service {
         PublishingService::Orders => Box::pin(republisher.orders(Duration::from_secs(args.close_after_seconds))).await,

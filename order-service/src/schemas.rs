@@ -6,7 +6,8 @@ use shop_platform::refund_flags;
 use shop_platform::schema::{Migration, Schema};
 use txn_sdk::migrations as sdk;
 
-const MARKERS: (&str, &str) = ("checkback_marker", "created_ms");
+const MARKERS: (&str, &str) = ("checkback_marker", "state");
+const OUTBOX: (&str, &str) = ("checkback_outbox", "topic");
 const REFUND_FLAGS: (&str, &str) = ("refund_flags", "order_id");
 const INBOX: (&str, &str) = ("checkback_inbox", "created_ms");
 
@@ -25,9 +26,11 @@ pub static ORDERS: Schema = Schema {
         ("reconciliation_cursor", "id"),
         ("sales", "id"),
         ("checkback_order", "updated_hour"),
+        ("checkback_direct_topic", "topic"),
         ("top_ups", "sale_id"),
         ("purchases", "id"),
         MARKERS,
+        OUTBOX,
         INBOX,
     ],
 };
@@ -39,7 +42,7 @@ pub static RED_PACKETS: Schema = Schema {
         refund_flags::MIGRATION,
         Migration::Sdk(sdk::V1),
     ],
-    tables: &[("red_packets", "id"), ("wallet_entries", "user_id"), REFUND_FLAGS, MARKERS, INBOX],
+    tables: &[("red_packets", "id"), ("wallet_entries", "user_id"), REFUND_FLAGS, MARKERS, OUTBOX, INBOX],
 };
 
 pub static LOGISTICS: Schema = Schema {
@@ -49,7 +52,7 @@ pub static LOGISTICS: Schema = Schema {
         refund_flags::MIGRATION,
         Migration::Sdk(sdk::V1),
     ],
-    tables: &[("shipments", "order_id"), REFUND_FLAGS, MARKERS, INBOX],
+    tables: &[("shipments", "order_id"), REFUND_FLAGS, MARKERS, OUTBOX, INBOX],
 };
 
 pub static NOTIFICATIONS: Schema = Schema {

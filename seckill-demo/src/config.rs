@@ -74,6 +74,9 @@ pub struct UpArgs {
     /// A setting for the broker's broker.conf. It may be given several times.
     #[arg(long = "broker-set", value_name = "KEY=VALUE", conflicts_with = "name_server")]
     pub broker_settings: Vec<String>,
+    /// Let the services publish through the outbox instead of half messages. The flash sale's gate keeps its half messages.
+    #[arg(long)]
+    pub outbox: bool,
     /// Serve the pages and the console on all addresses, as a container's published ports need it. Every visitor gets the
     /// operator's token and can kill the shop's processes.
     #[arg(long)]

@@ -42,8 +42,10 @@ pub static SCHEMA: Schema = Schema {
         ("seen_items", "order_id"),
         ("feed_progress", "id"),
         ("store_progress", "id"),
-        ("checkback_marker", "created_ms"),
+        ("checkback_marker", "state"),
         ("checkback_order", "updated_hour"),
+        ("checkback_direct_topic", "topic"),
+        ("checkback_outbox", "topic"),
     ],
 };
 

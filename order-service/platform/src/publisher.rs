@@ -5,13 +5,14 @@ use std::time::Duration;
 use anyhow::Context;
 use sea_orm::{DatabaseConnection, DbErr};
 use thiserror::Error;
-use txn_sdk::{CommitError, DatabaseError, Message, TxnError, TxnProducer};
+use txn_sdk::{CommitError, DatabaseError, Message, PublishMode, TxnError, TxnProducer};
 
-/// Settings of checkbacks for undecided transactions.
+/// Settings of a service's producer.
 #[derive(Clone, Copy, Debug)]
-pub struct CheckbackOptions {
+pub struct PublisherOptions {
+    pub mode: PublishMode,
     /// The broker's `transactionCheckInterval`.
-    pub interval: Duration,
+    pub check_interval: Duration,
     /// After this time, a checkback may roll the transaction back.
     pub deadline: Duration,
 }
@@ -20,12 +21,16 @@ pub struct CheckbackOptions {
 pub async fn connect(
     name_servers: &str,
     db: &DatabaseConnection,
-    checks: CheckbackOptions,
+    options: PublisherOptions,
     group: &str,
     topics: &[&'static str],
 ) -> anyhow::Result<TxnProducer<DatabaseConnection>> {
     let builder = TxnProducer::builder(name_servers).group(group).topics(topics.to_vec()).database(db.clone());
-    Ok(Box::pin(builder.check_interval(checks.interval).deadline(checks.deadline).build()).await?)
+    let builder = match options.mode {
+        PublishMode::HalfMessages => builder,
+        PublishMode::Outbox => builder.outbox(),
+    };
+    Ok(Box::pin(builder.check_interval(options.check_interval).deadline(options.deadline).build()).await?)
 }
 
 /// Waits for the brokers. Fails if they are Apache's, which have no commit order and cannot delay a transactional message.

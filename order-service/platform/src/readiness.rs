@@ -1,5 +1,5 @@
-//! The readiness checks that services share: the database takes the service's writes, and a broker knows its consumer.
-//! Each failed check is a problem that names the cause.
+//! The readiness checks that services share: the database takes the service's writes, and a broker knows the service, unless
+//! the shop runs on the outbox. Each failed check is a problem that names the cause.
 
 use std::time::Duration;
 
@@ -8,11 +8,12 @@ use mq_admin::Admin;
 use mq_client::{ClientError, ClientOptions};
 use sea_orm::{ConnAcquireErr, ConnectionTrait, DatabaseConnection, DbBackend, DbErr};
 use tokio::time::timeout;
-use txn_sdk::{ConsumerCounters, TxnProducer};
+use txn_sdk::{ConsumerCounters, PublishMode, TxnProducer};
 
 use super::http::Problem;
 use crate::database;
 use crate::schema::Schema;
+use crate::service::ServiceContext;
 
 /// Shorter than the timeout of a health check, so that its client learns the cause.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,22 +30,26 @@ pub async fn check_database(db: &DatabaseConnection, schema: &Schema) -> Result<
 
 /// A server checks its mode and the user's rights also for statements that match no row.
 async fn write_no_rows(db: &DatabaseConnection, schema: &Schema) -> Result<(), DbErr> {
-    let sql = schema.tables.iter().copied().map(empty_writes).collect::<Vec<_>>().join("; ");
+    let backend = db.get_database_backend();
+    let sql = schema.tables.iter().map(|table| empty_writes(backend, *table)).collect::<Vec<_>>().join("; ");
     let tx = database::begin(db).await?;
     tx.execute_unprepared(&sql).await?;
     tx.rollback().await
 }
 
-fn empty_writes((table, column): (&str, &str)) -> String {
+fn empty_writes(backend: DbBackend, (table, column): (&str, &str)) -> String {
+    // The outbox has an identity column.
+    let overriding = if backend == DbBackend::Postgres { "OVERRIDING SYSTEM VALUE" } else { "" };
     format!(
-        "INSERT INTO {table} SELECT * FROM {table} WHERE 1 = 0; UPDATE {table} SET {column} = {column} WHERE 1 = 0; \
-         DELETE FROM {table} WHERE 1 = 0"
+        "INSERT INTO {table} {overriding} SELECT * FROM {table} WHERE 1 = 0; \
+         UPDATE {table} SET {column} = {column} WHERE 1 = 0; DELETE FROM {table} WHERE 1 = 0"
     )
 }
 
 pub(crate) struct ReadinessCheck {
     db: DatabaseConnection,
     admin: Admin,
+    mode: PublishMode,
     pub(crate) schema: &'static Schema,
     /// Each consumer with its group.
     pub(crate) consumers: Vec<(&'static str, ConsumerCounters)>,
@@ -52,13 +57,10 @@ pub(crate) struct ReadinessCheck {
 }
 
 impl ReadinessCheck {
-    pub(crate) fn new(
-        db: DatabaseConnection,
-        schema: &'static Schema,
-        name_servers: &str,
-    ) -> Result<Self, ClientError> {
-        let admin = Admin::new(ClientOptions::new(name_servers))?;
-        Ok(Self { db, admin, schema, consumers: Vec::new(), custom: Vec::new() })
+    pub(crate) fn new(context: &ServiceContext, schema: &'static Schema) -> Result<Self, ClientError> {
+        let admin = Admin::new(ClientOptions::new(context.name_servers.as_str()))?;
+        let mode = context.publishing.mode;
+        Ok(Self { db: context.db.clone(), admin, mode, schema, consumers: Vec::new(), custom: Vec::new() })
     }
 
     /// Returns the response to `GET /readyz`.
@@ -71,6 +73,9 @@ impl ReadinessCheck {
         // An inbox has its own database connections, which can fail while the service's pool works.
         if !self.consumers.iter().all(|(_, counters)| counters.is_database_available()) {
             return Err(DbErr::Custom("the consumer's connections have failed their health check".to_owned()).into());
+        }
+        if self.mode == PublishMode::Outbox {
+            return Ok("ok: the outbox needs no broker\n");
         }
         if let Some(producer) = producer {
             if producer.is_registered() {

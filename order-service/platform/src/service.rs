@@ -12,14 +12,14 @@ use mq_net::Listener;
 use sea_orm::DatabaseConnection;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use txn_sdk::{AtLeastOnce, Consumer, DedupeKey, DeliveryMode, Inbox, ReceivedMessage, TxnProducer};
+use txn_sdk::{AtLeastOnce, Consumer, DedupeKey, DeliveryMode, Inbox, PublishMode, ReceivedMessage, TxnProducer};
 
 use crate::access::AccessControl;
 use crate::breaker::CircuitBreaker;
 use crate::clock::Clock;
 use crate::http;
 use crate::metrics::{self, Registry};
-use crate::publisher::{self, CheckbackOptions};
+use crate::publisher::{self, PublisherOptions};
 use crate::readiness::{ReadinessCheck, check_database};
 use crate::schema::Schema;
 
@@ -46,7 +46,7 @@ pub struct ServiceContext {
     /// Identifies this process to the broker. It survives a restart, so the process regains its queue locks at once.
     pub instance: String,
     pub access: Arc<AccessControl>,
-    pub checks: CheckbackOptions,
+    pub publishing: PublisherOptions,
     /// An order's event becomes a dead letter after this many retries, one each second.
     pub max_retries: u32,
 }
@@ -75,7 +75,7 @@ impl Service {
         Ok(Service {
             context: context.clone(),
             producer: None,
-            readiness: ReadinessCheck::new(context.db.clone(), schema, &context.name_servers)?,
+            readiness: ReadinessCheck::new(context, schema)?,
             registry: Registry::new(),
             router: Router::new().route("/livez", get(http::alive)),
             tasks: Vec::new(),
@@ -89,12 +89,15 @@ impl Service {
         group: &str,
         topics: &[&'static str],
     ) -> anyhow::Result<TxnProducer<DatabaseConnection>> {
-        let ServiceContext { db, name_servers, checks, .. } = &self.context;
-        let txn = publisher::connect(name_servers, db, *checks, group, topics).await?;
+        let ServiceContext { db, name_servers, publishing, .. } = &self.context;
+        let txn = publisher::connect(name_servers, db, *publishing, group, topics).await?;
         txn.register_metrics(&self.registry)?;
-        let checking =
-            self.stopping.clone().run_until_cancelled_owned(publisher::require_checkback(txn.clone(), topics[0]));
-        self.add_task(async { checking.await.unwrap_or(Ok(())) });
+        // With the outbox, a producer is registered before it knows each broker of its topics, so the check could fail wrongly.
+        if publishing.mode == PublishMode::HalfMessages {
+            let checking =
+                self.stopping.clone().run_until_cancelled_owned(publisher::require_checkback(txn.clone(), topics[0]));
+            self.add_task(async { checking.await.unwrap_or(Ok(())) });
+        }
         self.producer = Some(txn.clone());
         Ok(txn)
     }

@@ -12,8 +12,9 @@ use shop_platform::events::{self, OrderRefund, OrderTask, tag};
 use shop_platform::gateway::{ChargeReport, ChargeRequest};
 use shop_simulators::gateway::GatewayFaultPlan;
 use tokio::task::JoinSet;
+use txn_sdk::PublishMode;
 
-use crate::shop::{NO_CALLBACKS, SignatureParts, TestShop};
+use crate::shop::{DAY, NO_CALLBACKS, ShopServices, SignatureParts, TestShop, cluster};
 use crate::support::{DatabaseEngine, collect};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,6 +179,18 @@ async fn callback_fails_until_the_broker_is_available() {
     assert_eq!(shop.state("ann", &charged.order_id).await, OrderState::Created);
     shop.cluster.restart().await.unwrap();
     eventually("paid in the end", async || shop.callback(&charged).await.0 == 200).await;
+    eventually("the red packet", async || shop.packets().await == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outbox_keeps_a_payment_until_the_broker_is_available() {
+    let mut cluster = cluster().await;
+    cluster.stop_broker().await.unwrap();
+    let shop = ShopServices::open(DatabaseEngine::Sqlite, &cluster.name_servers(), DAY, PublishMode::Outbox).await;
+    shop.plan_faults(NO_CALLBACKS).await;
+    let charged = shop.order_to_pay("ann").await;
+    assert_eq!(shop.callback(&charged).await.1, "paid");
+    cluster.restart().await.unwrap();
     eventually("the red packet", async || shop.packets().await == 1).await;
 }
 

@@ -24,6 +24,7 @@ use shop_platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP
 use shop_simulators::gateway::{ChargeStore, GatewayFaultPlan, GatewaySimulator, GatewaySimulatorOptions};
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use txn_sdk::PublishMode;
 use uuid::Uuid;
 
 use crate::support::{DatabaseEngine, EmptyDatabase, access, context, fill_catalogue};
@@ -97,7 +98,8 @@ impl TestShop {
 
     pub(crate) async fn closing_after(engine: DatabaseEngine, close_after: Duration) -> TestShop {
         let cluster = cluster().await;
-        let services = ShopServices::open(engine, &cluster.name_servers(), close_after).await;
+        let services =
+            ShopServices::open(engine, &cluster.name_servers(), close_after, PublishMode::HalfMessages).await;
         let shop = TestShop { cluster, services };
         shop.plan_faults(NO_CALLBACKS).await;
         shop
@@ -105,7 +107,12 @@ impl TestShop {
 }
 
 impl ShopServices {
-    pub(crate) async fn open(engine: DatabaseEngine, name_servers: &str, close_after: Duration) -> ShopServices {
+    pub(crate) async fn open(
+        engine: DatabaseEngine,
+        name_servers: &str,
+        close_after: Duration,
+        mode: PublishMode,
+    ) -> ShopServices {
         let shutdown = CancellationToken::new();
         let clock = Clock::system();
         let access = access();
@@ -130,6 +137,7 @@ impl ShopServices {
             close_after,
         };
         let mut counted = context(&databases[1], name_servers).await;
+        counted.publishing.mode = mode;
         let payment_reads = Arc::new(AtomicUsize::new(0));
         let reads = payment_reads.clone();
         counted.db.set_metric_callback(move |query| {
@@ -140,7 +148,9 @@ impl ShopServices {
         tokio::spawn(orders.run(listener.into(), shutdown.clone()));
 
         let (listener, packets_url) = listen().await;
-        let packets = red_packets::open(context(&databases[2], name_servers).await, DAY).await.unwrap();
+        let mut packets_context = context(&databases[2], name_servers).await;
+        packets_context.publishing.mode = mode;
+        let packets = red_packets::open(packets_context, DAY).await.unwrap();
         tokio::spawn(packets.run(listener.into(), shutdown.clone()));
 
         let (http, _stop) = (http_client(), shutdown.drop_guard());

@@ -14,11 +14,11 @@ use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::events;
-use shop_platform::publisher::CheckbackOptions;
+use shop_platform::publisher::PublisherOptions;
 use shop_platform::service::ServiceContext;
 use shop_platform::signature::Secret;
 use tempfile::TempDir;
-use txn_sdk::{Consumer, Message};
+use txn_sdk::{Consumer, Message, PublishMode};
 
 /// Makes a module with one test for each of these servers. Each test passes its [`DatabaseKind`] to the function `$claim`.
 macro_rules! on_servers {
@@ -170,7 +170,11 @@ pub(crate) async fn context(database: &EmptyDatabase, name_servers: &str) -> Ser
         name_servers: name_servers.to_owned(),
         instance: uuid::Uuid::new_v4().to_string(),
         access: access(),
-        checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
+        publishing: PublisherOptions {
+            mode: PublishMode::HalfMessages,
+            check_interval: Duration::from_secs(1),
+            deadline: Duration::from_secs(12),
+        },
         max_retries: 3600,
     }
 }

@@ -41,7 +41,7 @@ async fn service_says_that_it_does_not_run_on_apaches_broker() {
 }
 
 async fn walk(engine: DatabaseEngine, name_servers: &str) {
-    let shop = ShopServices::open(engine, name_servers, crate::shop::DAY).await;
+    let shop = ShopServices::open(engine, name_servers, crate::shop::DAY, txn_sdk::PublishMode::HalfMessages).await;
     let forgotten = shop.place("cat", "forgotten").await.row.id;
     let bought = buy(&shop).await;
     spend_the_coupon(&shop, &bought).await;

@@ -108,6 +108,7 @@ async fn run_pass(
     let (url, timer_seconds) = if is_counting { (proxy.url.clone(), 10) } else { (url, 86_400) };
     let data = tempfile::Builder::new().prefix("checkback-bench-").tempdir()?;
     let options = StackOptions {
+        uses_outbox: false,
         is_exposed: false,
         redis_url: None,
         name_server: None,

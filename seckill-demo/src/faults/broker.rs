@@ -95,7 +95,7 @@ impl BackgroundBuyers {
 
 fn describe(rejections: &BTreeMap<String, u32>) -> String {
     if rejections.is_empty() {
-        return "requests waited, and none was rejected".to_owned();
+        return "no request was rejected".to_owned();
     }
     let rejections: Vec<_> = rejections.iter().map(|(name, times)| format!("{times} requests got {name}")).collect();
     rejections.join(", ")

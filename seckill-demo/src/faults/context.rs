@@ -27,6 +27,7 @@ pub(super) struct FaultContext {
     pub(super) orders: PathBuf,
     /// The URL of the shop's Redis. `None` if somebody else started it.
     pub(super) own_redis: Option<String>,
+    pub(super) uses_outbox: bool,
     databases: ShopDatabases,
 }
 
@@ -39,6 +40,7 @@ impl FaultContext {
             group: stack.group,
             orders: stack.programs.database("orders"),
             own_redis: stack.own_redis().map(str::to_owned),
+            uses_outbox: stack.programs.uses_outbox,
             databases: ShopDatabases::open(&stack.programs).await?,
         })
     }

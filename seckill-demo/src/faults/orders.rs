@@ -10,11 +10,14 @@ use crate::stack::ready::ReadinessProbe;
 use crate::stack::shop::{number, until};
 
 const CRASH_POINT: &str = "txn-between-commit-and-end=return";
+/// With the outbox, the relay inside order-service sends the verdict.
+const OUTBOX_CRASH_POINT: &str = "outbox-between-commit-and-end=return";
 /// Another transaction of the shop may reach the crash point first. Then the switch tries again.
 const MAX_ATTEMPTS: u32 = 3;
 
 pub(super) async fn arm_crash(ctx: &FaultContext) -> Result<()> {
-    ctx.control.restart_until("orders", CRASH_POINT).await?;
+    let crash_point = if ctx.uses_outbox { OUTBOX_CRASH_POINT } else { CRASH_POINT };
+    ctx.control.restart_until("orders", crash_point).await?;
     ReadinessProbe::Http(ctx.shop.at.orders).wait().await
 }
 

@@ -2,9 +2,10 @@
 
 use std::io::Write;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use futures_util::FutureExt;
 use mq_net::Listener;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +23,7 @@ use crate::site::DemoSite;
 pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> {
     let temporary = tempfile::Builder::new().prefix("checkback-demo-").tempdir()?;
     let data = args.data.as_deref().unwrap_or(temporary.path());
+    record_publish_mode(data, args.outbox)?;
     let time_to_pay = if args.check { TimeToPay::FOR_PROGRAMS } else { TimeToPay::FOR_PEOPLE };
     let options = StackOptions {
         redis_url: args.redis_url.clone(),
@@ -35,6 +37,7 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
         time_to_pay,
         // Only the walk on the shop's own broker waits for a packet to expire.
         packet_seconds: (args.check && args.name_server.is_none()).then_some(walk::PACKET_SECONDS),
+        uses_outbox: args.outbox,
         is_exposed: args.insecure,
         log: LogSink::Terminal,
     };
@@ -56,6 +59,21 @@ pub async fn run(args: UpArgs, shutdown: CancellationToken) -> Result<ExitCode> 
         return Ok(ExitCode::SUCCESS);
     }
     Ok(ExitCode::FAILURE)
+}
+
+/// Fails if the directory has a shop of the other mode, whose databases would reject each ordered message.
+fn record_publish_mode(data: &Path, uses_outbox: bool) -> Result<()> {
+    let mode = if uses_outbox { "with --outbox" } else { "without --outbox" };
+    let file = data.join("publish-mode");
+    if let Ok(recorded) = std::fs::read_to_string(&file) {
+        ensure!(
+            recorded == mode,
+            "the shop in {} was created {recorded}: start it that way, or choose another --data",
+            data.display()
+        );
+    }
+    std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
+    std::fs::write(&file, mode).with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// Walks through a shop that runs already.

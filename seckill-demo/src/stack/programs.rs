@@ -100,6 +100,8 @@ pub struct ProcessSpecFactory {
     pub(super) database_url: Option<String>,
     /// Whether nginx and the console listen on all addresses, and not only on loopback.
     pub(super) is_exposed: bool,
+    /// Whether the services publish through the outbox instead of half messages.
+    pub(crate) uses_outbox: bool,
 }
 
 impl ProcessSpecFactory {
@@ -112,7 +114,14 @@ impl ProcessSpecFactory {
     /// Takes the programs from the directory `bin`.
     pub fn from_directory(bin: &Path, data: &Path, at: StackAddresses) -> Result<Self> {
         std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
-        Ok(Self { bin: bin.to_owned(), data: data.to_owned(), at, database_url: None, is_exposed: false })
+        Ok(Self {
+            bin: bin.to_owned(),
+            data: data.to_owned(),
+            at,
+            database_url: None,
+            is_exposed: false,
+            uses_outbox: false,
+        })
     }
 
     fn program(&self, name: &'static str, file: &str) -> ProcessSpec {
@@ -128,6 +137,7 @@ impl ProcessSpecFactory {
             .env("LISTEN", listen.to_string())
             .env("DATABASE_URL", self.database_url(name))
             .env("NAMESRV_ADDR", self.at.name_server.to_string())
+            .env("OUTBOX", self.uses_outbox.to_string())
             .env("ORDER_SERVICE_URL", format!("http://{}", self.at.orders))
             .env("GATEWAY_URL", format!("http://{}", self.at.gateway))
             .env("GATEWAY_SECRET", GATEWAY_SECRET)

@@ -57,6 +57,8 @@ pub struct StackOptions {
     pub time_to_pay: TimeToPay,
     /// The time in which friends can open a red packet. `None` leaves the service's default.
     pub packet_seconds: Option<u32>,
+    /// Whether the services publish through the outbox instead of half messages.
+    pub uses_outbox: bool,
     /// Whether nginx and the console listen on all addresses, and not only on loopback.
     pub is_exposed: bool,
     pub log: LogSink,
@@ -161,6 +163,7 @@ impl ShopProcessStack {
             None => ProcessSpecFactory::new(&data, at)?,
         };
         programs.is_exposed = is_exposed;
+        programs.uses_outbox = options.uses_outbox;
         let (group, mut first) = match (name_server, nodes) {
             (Some(_), _) => (None, Vec::new()),
             (None, BrokerNodeCount::One) => (None, vec![(programs.broker(&settings)?, at.broker_probe())]),

@@ -58,6 +58,7 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
     let SoakOptions { time, stop_load, settle_timeout, seed, database, name_server } = options;
     let log = LogSink::file(&data.join("log"));
     let parts = StackOptions {
+        uses_outbox: false,
         is_exposed: false,
         redis_url: None,
         name_server,

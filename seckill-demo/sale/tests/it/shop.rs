@@ -26,13 +26,14 @@ use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::events;
 use shop_platform::http::{ADMIN_HEADER, http_client};
-use shop_platform::publisher::CheckbackOptions;
+use shop_platform::publisher::PublisherOptions;
 use shop_platform::sales::SaleStats;
 use shop_platform::service::ServiceContext;
 use shop_platform::signature::Secret;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use txn_sdk::PublishMode;
 
 pub(crate) const ADMIN: &str = "the operator's token";
 pub(crate) const SESSION_KEY: &str = "the key of all sessions";
@@ -97,7 +98,11 @@ impl TestSaleShop {
             clock: Clock::system(),
             name_servers: cluster.name_servers(),
             access: access(),
-            checks: CheckbackOptions { interval: Duration::from_secs(1), deadline: Duration::from_secs(12) },
+            publishing: PublisherOptions {
+                mode: PublishMode::HalfMessages,
+                check_interval: Duration::from_secs(1),
+                deadline: Duration::from_secs(12),
+            },
             max_retries: 3600,
         };
         let options = OrderServiceOptions {

@@ -155,11 +155,11 @@ impl Shop {
         self.group.all_in_sync().await.unwrap();
     }
 
-    /// Returns the topic and the keys of each transaction that `txn-checker compare` lists, sorted.
+    /// Returns the topic and the keys of each transaction that `txn-relay compare` lists, sorted.
     async fn lost_transactions(&self) -> Vec<(String, String)> {
         let mut lost = Vec::new();
         for (service, group) in [("orders", "order-service"), ("logistics", "logistics")] {
-            let output = self.run(commands("txn-checker compare")[0], service, group).await;
+            let output = self.run(commands("txn-relay compare")[0], service, group).await;
             assert_eq!(output.status.code(), Some(3));
             for line in String::from_utf8(output.stdout).unwrap().lines() {
                 let cells: Vec<&str> = line.split('\t').collect();
@@ -241,7 +241,7 @@ async fn lose_all_disks_and_follow_the_runbook(shop: &Shop, bucket: &mut BucketP
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
-    let build = || workspace_binary("txn-checker").and_then(|_| shop_launcher("seckill-demo"));
+    let build = || workspace_binary("txn-relay").and_then(|_| shop_launcher("seckill-demo"));
     let launcher = tokio::task::spawn_blocking(build).await.unwrap().unwrap();
     let bin = launcher.parent().unwrap().canonicalize().unwrap();
     let server = S3Server::start().await.unwrap();
@@ -259,6 +259,7 @@ async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
         database_url: None,
         time_to_pay: TimeToPay::FOR_PEOPLE,
         packet_seconds: None,
+        uses_outbox: false,
         is_exposed: false,
         log: LogSink::Terminal,
     };
