@@ -13,11 +13,11 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=t
     install --directory /empty && install --directory --mode=1777 /skeleton/tmp && \
     install -D --mode=644 /etc/ssl/certs/ca-certificates.crt /skeleton/etc/ssl/certs/ca-certificates.crt
 
-FROM docker.io/library/rust:1-${DEBIAN} AS compiled-checker
+FROM docker.io/library/rust:1-${DEBIAN} AS compiled-relay
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
-    make node build-dist programs=txn-checker && install --strip -D --target-directory=/programs target/dist/txn-checker
+    make node build-dist programs=txn-relay && install --strip -D --target-directory=/programs target/dist/txn-relay
 
 FROM docker.io/library/rust:1-${DEBIAN} AS compiled-shop
 WORKDIR /source
@@ -77,14 +77,14 @@ WORKDIR /var/lib/checkback
 LABEL org.opencontainers.image.vendor="Checkback" \
       org.opencontainers.image.licenses="Apache-2.0"
 
-FROM base AS txn-checker
-COPY --from=compiled-checker /programs/txn-checker /usr/local/bin/
+FROM base AS txn-relay
+COPY --from=compiled-relay /programs/txn-relay /usr/local/bin/
 ENV CHECKBACK_LISTEN=0.0.0.0:5557
-LABEL org.opencontainers.image.title="txn-checker" \
-      org.opencontainers.image.description="Responds to the checkbacks of services in Java, Go and Python from their database"
+LABEL org.opencontainers.image.title="txn-relay" \
+      org.opencontainers.image.description="Publishes the rows of services' outbox tables as transactional messages"
 EXPOSE 5557
-HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["txn-checker", "--probe"]
-ENTRYPOINT ["txn-checker"]
+HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["txn-relay", "--probe"]
+ENTRYPOINT ["txn-relay"]
 
 FROM base AS order-service
 COPY --from=compiled-shop /programs/order-service /usr/local/bin/

@@ -8,7 +8,7 @@ target/kubernetes/installed:
 	@touch $@
 
 .PHONY: test-kubernetes
-test-kubernetes: BINS += txn-checker
+test-kubernetes: BINS += txn-relay
 test-kubernetes: target/kubernetes/installed seaweedfs postgres $(grpc_java_jar) $(if $(MQ),,static-mq) ## The Helm chart in a real Kubernetes, under load; needs root, Debian and micromamba; ARGS="--keep STEP..."
 	@$(require) containerd runc cni-plugins nft ip nsenter jq openssl pgrep strip
 	docker/chart-test/run $(or $(MQ),target/static/mq) $(ARGS)

@@ -43,12 +43,12 @@ demo-programs: rust pages
 	$(demo_build)
 
 # The packages contain both static programs. `make dist` builds them through `images`.
-images test-packages: BINS += txn-checker
+images test-packages: BINS += txn-relay
 
 .PHONY: images
 images: pages static-mq build-dist demo-programs image-tools ## All images for podman, without a registry; see docs/how-to/images.md
 	docker/build-images target/static mq
-	docker/build-images target/dist txn-checker $(shop_images)
+	docker/build-images target/dist txn-relay $(shop_images)
 	docker/build-images target/debug demo
 
 .PHONY: dist
@@ -57,7 +57,7 @@ dist: images $(addprefix dist-library-,spring python go) ## The files of a relea
 	rm -rf $(artifacts)
 	docker/list-dependencies $(artifacts) --features $(all_databases)
 	install --mode=644 --target-directory=$(artifacts) target/libraries/*/*
-	docker/build-packages target/static $(artifacts) mq txn-checker demo $(shop_images)
+	docker/build-packages target/static $(artifacts) mq txn-relay demo $(shop_images)
 
 # `cargo package --workspace` would include the crates that are never published.
 .PHONY: crates
@@ -69,17 +69,17 @@ crates: rust ## Packs and builds the crates for crates.io, in target/package; AR
 .PHONY: static-unoptimised
 static-unoptimised: rust
 	$(call announce_build,static programs for the packages,6)
-	$(call static_build,cargo build) --package mq-server --package txn-checker
+	$(call static_build,cargo build) --package mq-server --package txn-relay
 
 # The programs of a release take most of an hour to compile, so only LONG=1 and the release workflow pack those.
 packed_mq = $(or $(MQ),$(if $(LONG),target/static/mq,target/$(host)/debug/mq))
 
 .PHONY: test-packages
-test-packages: $(if $(MQ),,$(if $(LONG),static-mq,static-unoptimised)) target/images/systemd.tar ## Installs the .deb in a fresh Debian, and runs mq in an empty root, as root; MQ=/path/to/static/mq, with txn-checker beside it
-	@$(require) ip jq
+test-packages: $(if $(MQ),,$(if $(LONG),static-mq,static-unoptimised)) target/images/systemd.tar ## Installs the .deb in a fresh Debian, and runs mq in an empty root, as root; MQ=/path/to/static/mq, with txn-relay beside it
+	@$(require) ip jq sqlite3
 	rm -rf target/test-packages
 	install -D $(packed_mq) target/test-packages/programs/mq
-	install $(dir $(packed_mq))txn-checker target/test-packages/programs
+	install $(dir $(packed_mq))txn-relay target/test-packages/programs
 	docker/list-dependencies target/test-packages/artifacts --features $(all_databases)
 	docker/build-packages target/test-packages/programs target/test-packages/artifacts
 	docker/test-packages target/test-packages/artifacts target/images/systemd.tar

@@ -6,10 +6,10 @@ broker:
   storage: {size: 1Gi, className: local}
   resources: {requests: null}
 tier: {endpoint: "http://10.88.0.1:8333", credentialsSecret: s3, encryptionKeySecret: archive-keys}
-checkers:
-  - {name: load, group: load, createTables: true, databaseSecret: database, user: load}
-checkerDefaults:
-  repository: local/txn-checker
+relays:
+  - {name: load, createTables: true, maxConnections: 3, databaseSecret: database, user: load}
+relayDefaults:
+  repository: local/txn-relay
   resources: {requests: null}
 nameServer:
   storage: {className: local}
@@ -20,4 +20,4 @@ security:
   users:
     load:
       acl:
-        - {actions: [Pub, Sub], resources: ["Topic:load", "Group:load", "Group:verify-*"]}
+        - {actions: [Pub, Sub], resources: ["Topic:load", "Group:verify-*"]}

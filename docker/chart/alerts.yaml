@@ -126,12 +126,32 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node_id }} has parked half messages."
-      - alert: CheckbackNoChecker
-        expr: max by (cluster, node_id, producer_group) (checkback_halves_without_checker{broker_role="master"}) > 0
+      # The last term finds relays that are gone. It ignores the group, because a group that a relay does not serve has a series
+      # only while it has rows.
+      - alert: CheckbackNoRelay
+        expr: >-
+          max by (namespace, job, database, group) (outbox_has_relay) == 0
+          or max by (namespace, job, database) (txn_relay_database_up) == 0
+          or (
+            max by (namespace, job, database) (last_over_time(outbox_has_relay[1d]))
+            unless max by (namespace, job, database) (outbox_has_relay)
+          )
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.producer_group }} has half messages on {{ $labels.node_id }} and no checker."
+          summary: "No relay publishes an outbox of {{ $labels.job }}."
+      - alert: CheckbackOutboxStalled
+        expr: max by (namespace, job, database, group) (outbox_oldest_row_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} has a row that is older than a minute in an outbox of {{ $labels.job }}."
+      - alert: CheckbackOutboxRejectedRows
+        expr: max by (namespace, job, database, group) (outbox_rejected_rows) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} has rejected rows in an outbox of {{ $labels.job }}."
       - alert: CheckbackMessagesExpireUnread
         expr: max by (cluster, node_id) (checkback_expiring_messages{broker_role="master"}) > 0
         for: 5m

@@ -89,28 +89,27 @@ console:
   tolerations: []
   priorityClassName: ""
 
-# One entry for each service that follows the SQL contract: docs/how-to/checker.md.
-checkers: []
+# One entry for each service that has an outbox or an inbox: docs/how-to/relay.md.
+relays: []
   # - name: orders
-  #   # A service that only consumes has none.
-  #   group: orders
-  #   # Optional, like the flags --topics, --consumer-groups and --create-tables.
-  #   topics: [ORDER_PAID]
-  #   consumerGroups: []
-  #   createTables: false
   #   # A Secret with the URL of the service's database under `url`.
   #   databaseSecret: orders-database
-  #   # With security, one of security.users that has Pub on the group and on the topics.
+  #   # With security, one of security.users that has Pub on the service's topics.
   #   user: shop
+  #   # Optional, like the flags --group, --consumer-groups, --create-tables and --max-connections. The limit is for each pod.
+  #   group: orders
+  #   consumerGroups: []
+  #   createTables: false
+  #   maxConnections: 3
   # - name: all-services
-  #   # A Secret with the file of --config under `checker.toml`.
-  #   configSecret: checker-databases
+  #   # A Secret with the file of --config under `relay.toml`.
+  #   configSecret: relay-databases
   #   user: shop
 
-# What all checkers share. An entry of `checkers` can override each key.
-checkerDefaults:
+# What all relays share. An entry of `relays` can override each key.
+relayDefaults:
   # The tag and the pull policy are those of `image`.
-  repository: checkback/txn-checker
+  repository: checkback/txn-relay
   replicas: 2
   resources:
     requests: {cpu: 100m, memory: 64Mi}

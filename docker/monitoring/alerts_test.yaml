@@ -252,20 +252,75 @@ tests:
           - exp_labels: {cluster: c, node_id: b, severity: warning}
             exp_annotations: {summary: "b has parked half messages."}
 
-  - name: CheckbackNoChecker fires
+  - name: CheckbackNoRelay fires
     interval: 1m
     input_series:
-      - series: 'checkback_halves_without_checker{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master", producer_group="g"}'
-        values: 3x30
+      - series: 'outbox_has_relay{job="orders", instance="r", database="d", group="g"}'
+        values: 1x30
+      - series: 'outbox_has_relay{job="orders", instance="r", database="d", group="misspelt"}'
+        values: 0x30
     alert_rule_test:
-      - eval_time: 1m
-        alertname: CheckbackNoChecker
-        exp_alerts: []
       - eval_time: 20m
-        alertname: CheckbackNoChecker
+        alertname: CheckbackNoRelay
         exp_alerts:
-          - exp_labels: {cluster: c, node_id: b, producer_group: g, severity: critical}
-            exp_annotations: {summary: "g has half messages on b and no checker."}
+          - exp_labels: {job: orders, database: d, group: misspelt, severity: critical}
+            exp_annotations: {summary: "No relay publishes an outbox of orders."}
+
+  - name: CheckbackNoRelay fires when all relays of a job are gone
+    interval: 1m
+    input_series:
+      - series: 'outbox_has_relay{job="orders", instance="r", database="d", group="g"}'
+        values: 1x5 stale
+      - series: 'outbox_has_relay{job="billing", instance="b", database="d", group="g"}'
+        values: 1x30
+      - series: 'outbox_has_relay{job="rust", instance="s", group="g"}'
+        values: 1x5 stale
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackNoRelay
+        exp_alerts:
+          - exp_labels: {job: orders, database: d, severity: critical}
+            exp_annotations: {summary: "No relay publishes an outbox of orders."}
+          - exp_labels: {job: rust, severity: critical}
+            exp_annotations: {summary: "No relay publishes an outbox of rust."}
+
+  - name: CheckbackNoRelay fires when no relay can use a database
+    interval: 1m
+    input_series:
+      - series: 'outbox_has_relay{job="orders", instance="r", database="d", group="g"}'
+        values: 1x30
+      - series: 'txn_relay_database_up{job="orders", instance="r", database="d"}'
+        values: 1x5 0x25
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackNoRelay
+        exp_alerts:
+          - exp_labels: {job: orders, database: d, severity: critical}
+            exp_annotations: {summary: "No relay publishes an outbox of orders."}
+
+  - name: CheckbackOutboxStalled fires
+    interval: 1m
+    input_series:
+      - series: 'outbox_oldest_row_seconds{job="orders", instance="r", database="d", group="g"}'
+        values: 0+60x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackOutboxStalled
+        exp_alerts:
+          - exp_labels: {job: orders, database: d, group: g, severity: warning}
+            exp_annotations: {summary: "g has a row that is older than a minute in an outbox of orders."}
+
+  - name: CheckbackOutboxRejectedRows fires
+    interval: 1m
+    input_series:
+      - series: 'outbox_rejected_rows{job="orders", instance="r", database="d", group="g"}'
+        values: 1x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackOutboxRejectedRows
+        exp_alerts:
+          - exp_labels: {job: orders, database: d, group: g, severity: warning}
+            exp_annotations: {summary: "g has rejected rows in an outbox of orders."}
 
   - name: CheckbackMessagesExpireUnread fires
     interval: 1m
@@ -291,7 +346,8 @@ tests:
           - exp_labels: {cluster: c, node_id: b, instance: a, severity: warning}
             exp_annotations: {summary: "The certificate of a expires within 14 days."}
 
-  # The slave's view of consumers and transactions is stale here, and it has no TLS.
+  # The slave's view of consumers and transactions is stale here, and it has no TLS. One relay is replaced by one that cannot use
+  # the database, and the rows of another relay's group come and go.
   - name: no alert is pending or fires on a healthy group
     interval: 1m
     input_series:
@@ -367,6 +423,20 @@ tests:
         values: 0x5 2x25
       - series: 'checkback_tier_gaps{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
         values: 1x30
+      - series: 'outbox_has_relay{job="orders", instance="r", database="d", group="g"}'
+        values: 1x30
+      - series: 'outbox_has_relay{job="orders", instance="r", database="d", group="other"}'
+        values: 1x5 stale
+      - series: 'outbox_has_relay{job="orders", instance="old", database="d", group="g"}'
+        values: 1x5 stale
+      - series: 'txn_relay_database_up{job="orders", instance="r", database="d"}'
+        values: 1x30
+      - series: 'txn_relay_database_up{job="orders", instance="new", database="d"}'
+        values: _x6 0x24
+      - series: 'outbox_oldest_row_seconds{job="orders", instance="r", database="d", group="g"}'
+        values: 1x30
+      - series: 'outbox_rejected_rows{job="orders", instance="r", database="d", group="g"}'
+        values: 0x30
     promql_expr_test:
       - expr: count_over_time(ALERTS[30m])
         eval_time: 30m

@@ -32,22 +32,28 @@ spec:
         username: {name: {{ quote $secret }}, key: accessKey}
         password: {name: {{ quote $secret }}, key: secretKey}
       {{- end }}
-{{- if $.Values.checkers }}
+{{- if $.Values.relays }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  {{- include "checkback.metadata" (list $ "monitoring" "checkers") | nindent 2 }}
+  {{- include "checkback.metadata" (list $ "monitoring" "relays") | nindent 2 }}
     {{- with .labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  jobLabel: app.kubernetes.io/component
   selector:
     matchLabels:
-      {{- include "checkback.selector" (list $ "checker") | nindent 6 }}
+      {{- include "checkback.selector" (list $ "relay") | nindent 6 }}
   podMetricsEndpoints:
-    - {port: metrics, interval: {{ .interval }}}
+    - port: metrics
+      interval: {{ .interval }}
+      {{- /* Two entries may use the same names for a database and a group, so the alerts tell them apart by the job. */}}
+      relabelings:
+        - action: replace
+          sourceLabels: [__meta_kubernetes_pod_label_checkback_relay]
+          targetLabel: job
+          replacement: {{ $.Release.Name }}-relay-$1
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,30 +1,28 @@
-{{- range .Values.checkers }}
-{{- $checker := deepCopy $.Values.checkerDefaults }}
+{{- range .Values.relays }}
+{{- $relay := deepCopy $.Values.relayDefaults }}
 {{- range $key, $value := . }}
-{{- $_ := set $checker $key $value }}
+{{- $_ := set $relay $key $value }}
 {{- end }}
-{{- $component := list $ "checker" $checker }}
-{{- /* A checker without a producer group connects to no broker. */}}
-{{- $needsUser := and $.Values.security.enabled (or .group .configSecret) }}
+{{- $component := list $ "relay" $relay }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  {{- include "checkback.metadata" (list $ "checker" (printf "checker-%s" .name)) | nindent 2 }}
+  {{- include "checkback.metadata" (list $ "relay" (printf "relay-%s" .name)) | nindent 2 }}
 spec:
-  replicas: {{ $checker.replicas }}
-  {{- /* A checker that exits at its start must not replace one that works. */}}
+  replicas: {{ $relay.replicas }}
+  {{- /* A relay that exits at its start must not replace one that works. */}}
   minReadySeconds: 10
   selector:
     matchLabels:
       {{- include "checkback.selector" $component | nindent 6 }}
-      checkback/checker: {{ quote .name }}
+      checkback/relay: {{ quote .name }}
   template:
     metadata:
       labels:
         {{- include "checkback.labels" $component | nindent 8 }}
-        checkback/checker: {{ quote .name }}
-      annotations: {{ toJson $checker.podAnnotations }}
+        checkback/relay: {{ quote .name }}
+      annotations: {{ toJson $relay.podAnnotations }}
     spec:
       {{- include "checkback.podSpec" $component | nindent 6 }}
       topologySpreadConstraints:
@@ -34,15 +32,15 @@ spec:
           labelSelector:
             matchLabels:
               {{- include "checkback.selector" $component | nindent 14 }}
-              checkback/checker: {{ quote .name }}
+              checkback/relay: {{ quote .name }}
       containers:
         - {{- include "checkback.container" $component | nindent 10 }}
             {{- if .databaseSecret }}
             - {name: CHECKBACK_DATABASE, valueFrom: {secretKeyRef: {name: {{ quote .databaseSecret }}, key: url}}}
             {{- else }}
-            - {name: CHECKBACK_CONFIG, value: /etc/checkback/client/checker.toml}
+            - {name: CHECKBACK_CONFIG, value: /etc/checkback/client/relay.toml}
             {{- end }}
-            {{- if $needsUser }}
+            {{- if $.Values.security.enabled }}
             - {name: MQ_ACCESS_KEY, value: {{ quote .user }}}
             - {name: MQ_SECRET_KEY_FILE, value: /etc/checkback/client/secretKey}
             - {name: MQ_CA_FILE, value: /etc/checkback/client/ca.crt}
@@ -53,8 +51,8 @@ spec:
             {{- if .group }}
             - {{ printf "--group=%s" .group | quote }}
             {{- end }}
-            {{- with .topics }}
-            - {{ printf "--topics=%s" (join "," .) | quote }}
+            {{- with .maxConnections }}
+            - --max-connections={{ int . }}
             {{- end }}
             {{- if .createTables }}
             - --create-tables
@@ -72,7 +70,7 @@ spec:
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             timeoutSeconds: 5
-      {{- if or $needsUser .configSecret }}
+      {{- if or $.Values.security.enabled .configSecret }}
           volumeMounts:
             - {name: client, mountPath: /etc/checkback/client, readOnly: true}
       volumes:
@@ -83,11 +81,11 @@ spec:
               {{- with .configSecret }}
               - secret:
                   name: {{ quote . }}
-                  items: [{key: checker.toml, path: checker.toml}]
+                  items: [{key: relay.toml, path: relay.toml}]
               {{- end }}
-              {{- if $needsUser }}
+              {{- if $.Values.security.enabled }}
               {{- if not (hasKey $.Values.security.users (.user | default "")) }}
-              {{- fail (printf "the checker %s needs `user`: one of security.users that has Pub on its group and its topics" .name) }}
+              {{- fail (printf "the relay %s needs `user`: one of security.users that has Pub on its topics" .name) }}
               {{- end }}
               {{- $user := get $.Values.security.users .user }}
               - secret:
