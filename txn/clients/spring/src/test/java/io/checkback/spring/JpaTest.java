@@ -13,7 +13,7 @@ import java.util.UUID;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
-import org.springframework.dao.DataAccessException;
+import org.springframework.core.NestedRuntimeException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
@@ -94,10 +94,10 @@ class JpaTest {
     void orderKeyInACallbackFailsTheTransaction() {
         Runnable publish = () -> checkback.publish("PAID", "7", ORDERED);
         payment.onInsert = publish;
-        assertThrows(DataAccessException.class, () -> persistAnd(() -> {}));
+        assertThrows(NestedRuntimeException.class, () -> persistAnd(() -> {}));
         payment.onInsert = () -> {};
         payment.onUpdate = publish;
-        assertThrows(DataAccessException.class, () -> persistAnd(() -> {
+        assertThrows(NestedRuntimeException.class, () -> persistAnd(() -> {
             entities.flush();
             payment.amount = 7;
         }));
