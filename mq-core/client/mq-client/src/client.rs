@@ -50,8 +50,6 @@ pub(crate) use failover::{FailoverRetryPolicy, RequestOptions, remaining_hold, r
 const MISSING_ROUTE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the client tries to reconnect to a lost broker before it reads the routes again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A broker rejects a heartbeat that declares more.
-const MAX_DECLARED_DATABASES: usize = 1_024;
 /// How long a stopping producer or consumer waits for brokers that do not respond. A consumer waits twice: for its
 /// tasks, and to unregister. Both together take less than two seconds.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
@@ -363,7 +361,7 @@ impl ClientInner {
 
     pub(crate) async fn declare_database(&self, group: &str, database: String) {
         if let Some(RegisteredProducer { databases, .. }) = self.producers.lock().get_mut(group)
-            && databases.len() < MAX_DECLARED_DATABASES
+            && databases.len() < HeartbeatData::MAX_LIST_LENGTH
         {
             databases.push(database);
         }

@@ -37,6 +37,12 @@ pub struct HeartbeatData {
     pub without_sub: bool,
 }
 
+impl HeartbeatData {
+    /// Checkback's broker rejects a heartbeat with a longer list of groups, topics or databases. Each new consumer group is a
+    /// write to its disk.
+    pub const MAX_LIST_LENGTH: usize = 1_024;
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProducerData {

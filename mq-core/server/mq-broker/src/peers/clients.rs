@@ -33,8 +33,6 @@ pub(crate) use producers::{CheckCandidate, CheckbackSenderPriority};
 
 /// A client expires after this time without a heartbeat. Clients send one every 30 s.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Limit of one client's groups, and of one group's topics, because each new consumer group is a write to disk.
-const MAX_PER_HEARTBEAT: usize = 1_024;
 /// Limit of one heartbeat's bytes, and so of what a client can store in the broker's memory.
 const MAX_HEARTBEAT_BYTES: usize = 1 << 20;
 /// Limit of the broker's producer groups. The table of groups limits the consumer groups.
@@ -46,7 +44,7 @@ pub(crate) enum HeartbeatError {
     Name(#[from] TopicOrGroupNameError),
     #[error("the heartbeat has no clientID")]
     NoClientId,
-    #[error("the heartbeat names {count} {what}, the limit is {MAX_PER_HEARTBEAT}")]
+    #[error("the heartbeat names {count} {what}, the limit is {}", HeartbeatData::MAX_LIST_LENGTH)]
     TooMany { what: &'static str, count: usize },
     #[error("the heartbeat takes {bytes} bytes, the limit is {MAX_HEARTBEAT_BYTES}")]
     TooLarge { bytes: usize },
@@ -350,7 +348,7 @@ pub(crate) fn check(data: &HeartbeatData, bytes: usize) -> Result<(), HeartbeatE
     });
     let groups = [("groups", data.consumer_data_set.len()), ("groups", data.producer_data_set.len())];
     for (what, count) in topics.chain(declared).chain(groups) {
-        if count > MAX_PER_HEARTBEAT {
+        if count > HeartbeatData::MAX_LIST_LENGTH {
             return Err(HeartbeatError::TooMany { what, count });
         }
     }
