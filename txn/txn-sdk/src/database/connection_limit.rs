@@ -47,12 +47,8 @@ impl ConnectionLimit {
         }
     }
 
-    pub(super) fn add(self: &Arc<Self>, endpoint: &Arc<DatabaseEndpoint>) -> ConnectionQuota {
-        self.endpoints.lock().push(Arc::downgrade(endpoint));
-        self.quota()
-    }
-
-    fn quota(self: &Arc<Self>) -> ConnectionQuota {
+    pub(super) fn add(self: &Arc<Self>, endpoint: Weak<DatabaseEndpoint>) -> ConnectionQuota {
+        self.endpoints.lock().push(endpoint);
         ConnectionQuota { own_permits: Arc::new(Semaphore::new(self.permits_per_database)), limit: self.clone() }
     }
 }
@@ -98,7 +94,7 @@ mod tests {
     #[test]
     fn database_that_hangs_cannot_take_the_last_connection_of_another() {
         let limit = Arc::new(ConnectionLimit::new(5, 2));
-        let (hanging, healthy) = (limit.quota(), limit.quota());
+        let (hanging, healthy) = (limit.add(Weak::new()), limit.add(Weak::new()));
         let taken = Vec::from_iter(std::iter::from_fn(|| hanging.acquire().now_or_never()));
         assert_eq!(taken.len(), 4);
         assert!(healthy.acquire().now_or_never().is_some());

@@ -12,7 +12,8 @@ use super::{
 
 /// Defines an enum with a variant `$generic<Driver>` for each enabled driver.
 macro_rules! driver_enum {
-    ($visibility:vis $name:ident, $generic:ident) => {
+    ($(#[$attribute:meta])* $visibility:vis $name:ident, $generic:ident) => {
+        $(#[$attribute])*
         $visibility enum $name {
             #[cfg(feature = "sqlite")]
             Sqlite($generic<sqlx::Sqlite>),
@@ -40,7 +41,7 @@ macro_rules! with_driver {
 pub(super) use with_driver;
 
 type RowOf<DB> = <DB as sqlx::Database>::Row;
-driver_enum!(pub DriverPool, Pool);
+driver_enum!(#[derive(Clone)] pub DriverPool, Pool);
 driver_enum!(pub(super) DriverConnection, PoolConnection);
 driver_enum!(pub(crate) DriverRow, RowOf);
 

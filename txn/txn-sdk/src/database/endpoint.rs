@@ -6,7 +6,7 @@
 use std::{
     collections::VecDeque,
     pin::pin,
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,10 @@ use super::{
 
 /// A fourth connection looks up sessions.
 pub(super) const RESERVED_CONNECTIONS: usize = 3;
+/// Under a [`ConnectionLimit`], a third connection looks up sessions.
+const LIMITED_CONNECTIONS: usize = 2;
+/// The reserved connections that may wait for locks.
+const WRITING_CONNECTIONS: usize = 2;
 /// How long the pool may test an idle connection before that counts as silent.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Under a [`ConnectionLimit`], all connections but one are closed when they have been idle for this long.
@@ -47,7 +51,7 @@ pub(super) struct DatabaseEndpoint {
     /// The idle reserved connections, and since when they are idle. The oldest is at the front.
     idle: Mutex<VecDeque<(AcquiredConnection, Instant)>>,
     became_idle: Notify,
-    quota: OnceLock<ConnectionQuota>,
+    quota: Option<ConnectionQuota>,
     /// Connections that were in use at this time are not used again.
     pub(super) discarded_at: Mutex<Instant>,
     /// Connections that were in use at this time may be dead, because another one was.
@@ -88,37 +92,38 @@ impl DatabaseEndpoint {
         {
             return known;
         }
-        let permits = |count: usize| Arc::new(Semaphore::new(count.clamp(1, Semaphore::MAX_PERMITS)));
-        let endpoint = Arc::new(Self {
-            features: OnceCell::new(),
-            replication: ReplicationState::default(),
-            handler_permits: permits(pool.limits().connections.saturating_sub(1)),
-            writer_permit: permits(1),
-            reserved_permits: permits(RESERVED_CONNECTIONS),
-            reserved_write_permits: permits(RESERVED_CONNECTIONS - 1),
-            idle: Mutex::default(),
-            became_idle: Notify::new(),
-            quota: OnceLock::new(),
-            discarded_at: Instant::now().into(),
-            distrusted_at: Instant::now().into(),
-            last_failed_lookup: None.into(),
-            pool,
-        });
+        let endpoint = Arc::new(Self::new(pool, RESERVED_CONNECTIONS, None));
         endpoints.push(Arc::downgrade(&endpoint));
         endpoint
     }
 
-    /// Puts the connections under `limit`, and leaves this database two of them and the one for lookups. Call it before the
-    /// first use.
-    pub(super) fn set_limit(self: &Arc<Self>, limit: &Arc<ConnectionLimit>) {
-        if self.quota.set(limit.add(self)).is_ok() {
-            self.reserved_permits.forget_permits(1);
+    /// Returns an endpoint that shares no connection with other users of the pool.
+    pub(super) fn under_limit(pool: DriverPool, limit: &Arc<ConnectionLimit>) -> Arc<Self> {
+        Arc::new_cyclic(|endpoint| Self::new(pool, LIMITED_CONNECTIONS, Some(limit.add(endpoint.clone()))))
+    }
+
+    fn new(pool: DriverPool, reserved_connections: usize, quota: Option<ConnectionQuota>) -> Self {
+        let permits = |count: usize| Arc::new(Semaphore::new(count.clamp(1, Semaphore::MAX_PERMITS)));
+        Self {
+            features: OnceCell::new(),
+            replication: ReplicationState::default(),
+            handler_permits: permits(pool.limits().connections.saturating_sub(1)),
+            writer_permit: permits(1),
+            reserved_permits: permits(reserved_connections),
+            reserved_write_permits: permits(WRITING_CONNECTIONS),
+            idle: Mutex::default(),
+            became_idle: Notify::new(),
+            quota,
+            discarded_at: Instant::now().into(),
+            distrusted_at: Instant::now().into(),
+            last_failed_lookup: None.into(),
+            pool,
         }
     }
 
     /// Waits until the limit allows one more connection, if there is a limit.
     pub(super) async fn limit_permit(&self) -> sqlx::Result<Option<OwnedSemaphorePermit>> {
-        let Some(quota) = self.quota.get() else { return Ok(None) };
+        let Some(quota) = &self.quota else { return Ok(None) };
         let permit = timeout(LIMIT_TIMEOUT, quota.acquire()).await;
         permit.map(Some).map_err(|_| sqlx::Error::PoolTimedOut)
     }
@@ -160,7 +165,7 @@ impl DatabaseEndpoint {
     /// Connections take turns, so that health checks reach them all. Under a limit, the spare ones must stay idle instead.
     fn take_idle(&self) -> Option<AcquiredConnection> {
         let mut idle = self.idle.lock();
-        let (connection, _) = if self.quota.get().is_some() { idle.pop_back() } else { idle.pop_front() }?;
+        let (connection, _) = if self.quota.is_some() { idle.pop_back() } else { idle.pop_front() }?;
         Some(connection)
     }
 
@@ -190,7 +195,7 @@ impl DatabaseEndpoint {
         let _permits = std::mem::take(&mut connection.permits);
         self.idle.lock().push_back((connection, Instant::now()));
         self.became_idle.notify_waiters();
-        if let Some(quota) = self.quota.get() {
+        if let Some(quota) = &self.quota {
             self.close_one_idle(|_, since| since.elapsed() >= IDLE_TIMEOUT);
             quota.close_idle_if_contended();
         }
@@ -198,7 +203,7 @@ impl DatabaseEndpoint {
 
     /// Returns false if there is no such connection.
     pub(super) fn close_idle_with_shared_permit(&self) -> bool {
-        let Some(quota) = self.quota.get() else { return false };
+        let Some(quota) = &self.quota else { return false };
         self.close_one_idle(|idle, _| idle.limit_permit.as_ref().is_some_and(|permit| quota.is_shared(permit)))
     }
 

@@ -35,9 +35,9 @@ impl SdkPool {
         Self { lock_timeout, ..self.clone() }
     }
 
-    /// Counts this pool's reserved connections toward `limit`. Call it before the first use.
-    pub(crate) fn set_connection_limit(&self, limit: &Arc<ConnectionLimit>) {
-        self.endpoint.set_limit(limit);
+    /// Returns a pool with reserved connections of its own, which count toward `limit`.
+    pub(crate) fn under_limit(&self, limit: &Arc<ConnectionLimit>) -> Self {
+        Self { endpoint: DatabaseEndpoint::under_limit(self.endpoint.pool.clone(), limit), ..self.clone() }
     }
 
     /// Replaces all connections, because new ones may reach another server.
@@ -54,8 +54,8 @@ impl SdkPool {
         self.begin_holding(purpose, &[], Vec::new()).await
     }
 
-    /// Begins a write of the relay. Other relays wait for its locks, so the server releases them if this machine dies. On SQLite it
-    /// queues with the user's transactions, so that they cannot starve it.
+    /// Begins a write of the relay. Other relays wait for its locks, so the server releases them if this machine dies. On SQLite a
+    /// producer's relay queues with the user's transactions, so that they cannot starve it.
     pub(crate) async fn begin_for_relay(&self) -> Result<SqlTransaction, DatabaseError> {
         let first = self.engine().limit_silence(RELAY_SILENCE_TIMEOUT);
         let permits = Vec::from_iter(writer_permit(self).await);

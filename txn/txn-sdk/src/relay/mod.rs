@@ -158,12 +158,11 @@ impl TxnRelay {
         let connections = max_connections.unwrap_or(databases.len() + SPARE_CONNECTIONS);
         let limit = Arc::new(ConnectionLimit::new(connections, databases.len()));
         for (index, RelayDatabase { pool, options, on_outage }) in databases.into_iter().enumerate() {
-            pool.set_connection_limit(&limit);
             // A span of this level names the database at every log level.
             let span = tracing::error_span!("relay", database = %options.name);
             let task = DatabaseTask {
                 index,
-                pool,
+                pool: pool.under_limit(&limit),
                 groups: options.groups.iter().map(|name| groups[name].clone()).collect(),
                 options,
                 on_outage,
