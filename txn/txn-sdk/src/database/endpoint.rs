@@ -17,8 +17,12 @@ use tokio::{
 };
 
 use super::{
-    ConnectionLimit, DatabaseError, DriverPool, SqlTransactionPurpose, connection_limit::ConnectionQuota,
-    driver::DriverConnection, replication::ReplicationState, setup::ServerFeatures,
+    ConnectionLimit, DatabaseError, DriverPool, SqlTransactionPurpose,
+    connection_limit::ConnectionQuota,
+    driver::DriverConnection,
+    priority::{Priority, PrioritySemaphore},
+    replication::ReplicationState,
+    setup::ServerFeatures,
 };
 
 /// A fourth connection looks up sessions.
@@ -46,11 +50,13 @@ pub(super) struct DatabaseEndpoint {
     pub(super) handler_permits: Arc<Semaphore>,
     /// One permit for SQLite's one writer. Waiting here is a queue, and waiting for SQLite's lock would be polling.
     pub(super) writer_permit: Arc<Semaphore>,
-    reserved_permits: Arc<Semaphore>,
-    reserved_write_permits: Arc<Semaphore>,
+    reserved_permits: PrioritySemaphore,
+    reserved_write_permits: PrioritySemaphore,
     /// The idle reserved connections, and since when they are idle. The oldest is at the front.
     idle: Mutex<VecDeque<(AcquiredConnection, Instant)>>,
     became_idle: Notify,
+    /// Its holder gets the next connection. A [`ConnectionLimit`] may allow fewer connections than there are permits.
+    next_connection: tokio::sync::Mutex<()>,
     quota: Option<ConnectionQuota>,
     /// Connections that were in use at this time are not used again.
     pub(super) discarded_at: Mutex<Instant>,
@@ -109,10 +115,11 @@ impl DatabaseEndpoint {
             replication: ReplicationState::default(),
             handler_permits: permits(pool.limits().connections.saturating_sub(1)),
             writer_permit: permits(1),
-            reserved_permits: permits(reserved_connections),
-            reserved_write_permits: permits(WRITING_CONNECTIONS),
+            reserved_permits: PrioritySemaphore::new(reserved_connections),
+            reserved_write_permits: PrioritySemaphore::new(WRITING_CONNECTIONS),
             idle: Mutex::default(),
             became_idle: Notify::new(),
+            next_connection: ().into(),
             quota,
             discarded_at: Instant::now().into(),
             distrusted_at: Instant::now().into(),
@@ -128,7 +135,11 @@ impl DatabaseEndpoint {
         permit.map(Some).map_err(|_| sqlx::Error::PoolTimedOut)
     }
 
-    pub(super) async fn acquire(&self, purpose: SqlTransactionPurpose) -> sqlx::Result<AcquiredConnection> {
+    pub(super) async fn acquire(
+        &self,
+        purpose: SqlTransactionPurpose,
+        mut priority: Priority,
+    ) -> sqlx::Result<AcquiredConnection> {
         if purpose == SqlTransactionPurpose::User {
             let may_be_stale = self.pool.has_idle();
             let driver = if may_be_stale { self.acquire_idle().await? } else { self.pool.acquire().await? };
@@ -137,9 +148,12 @@ impl DatabaseEndpoint {
         }
         let mut permits = Vec::new();
         if matches!(purpose, SqlTransactionPurpose::Write | SqlTransactionPurpose::Cleanup) {
-            permits.push(self.permit(&self.reserved_write_permits).await?);
+            permits.push(self.permit(&self.reserved_write_permits, priority).await?);
+            // The relay may wait for that permit.
+            priority = Priority::High;
         }
-        permits.push(self.permit(&self.reserved_permits).await?);
+        permits.push(self.permit(&self.reserved_permits, priority).await?);
+        let turn = self.next_connection.lock().await;
         let mut limit_permit = pin!(self.limit_permit());
         let limit_permit = loop {
             let became_idle = self.became_idle.notified();
@@ -152,6 +166,7 @@ impl DatabaseEndpoint {
                 () = became_idle => {}
             }
         };
+        drop(turn);
         let driver = self.pool.connect().await?;
         Ok(AcquiredConnection {
             driver,
@@ -169,9 +184,8 @@ impl DatabaseEndpoint {
         Some(connection)
     }
 
-    async fn permit(&self, permits: &Arc<Semaphore>) -> sqlx::Result<OwnedSemaphorePermit> {
-        let permit = timeout(self.pool.limits().acquire_timeout, permits.clone().acquire_owned()).await;
-        permit.ok().and_then(Result::ok).ok_or(sqlx::Error::PoolTimedOut)
+    async fn permit(&self, permits: &PrioritySemaphore, priority: Priority) -> sqlx::Result<OwnedSemaphorePermit> {
+        timeout(self.pool.limits().acquire_timeout, permits.acquire(priority)).await.or(Err(sqlx::Error::PoolTimedOut))
     }
 
     /// Replaces the pool's idle connections if one is silent. Otherwise each would fail a transaction after the pool's whole timeout.

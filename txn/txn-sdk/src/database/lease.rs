@@ -1,15 +1,15 @@
 //! A connection while the SDK uses it. Only a working connection without a transaction returns to its pool.
 
-use std::{any::Any, io::ErrorKind, sync::Arc};
+use std::{any::Any, io::ErrorKind};
 
 use futures_util::future::BoxFuture;
 use tokio::{runtime::Handle, sync::OwnedSemaphorePermit};
 
 use super::{
-    DatabaseError, Engine, OpenTransaction, Session, SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlRequest,
-    SqlTransactionPurpose,
+    DatabaseError, Engine, OpenTransaction, SdkPool, Session, SqlCommitError, SqlExecutor, SqlFuture, SqlOutput,
+    SqlRequest, SqlTransactionPurpose,
     driver::{DriverConnection, with_driver},
-    endpoint::{AcquiredConnection, DatabaseEndpoint, RESERVED_CONNECTIONS},
+    endpoint::{AcquiredConnection, RESERVED_CONNECTIONS},
 };
 
 /// Dropping the lease rolls its transaction back in the background.
@@ -25,13 +25,13 @@ pub struct ConnectionLease {
 impl ConnectionLease {
     /// Acquires a connection, and runs its first request. If an idle connection turns out to be broken, it tries the next one.
     pub(super) async fn acquire<T>(
-        endpoint: &Arc<DatabaseEndpoint>,
+        SdkPool { endpoint, priority, .. }: &SdkPool,
         purpose: SqlTransactionPurpose,
         first: impl for<'l> Fn(&'l mut Self) -> SqlFuture<'l, T>,
     ) -> Result<(Self, T), DatabaseError> {
         let mut retries = endpoint.pool.limits().connections.max(RESERVED_CONNECTIONS);
         loop {
-            let connection = Box::new(endpoint.acquire(purpose).await?);
+            let connection = Box::new(endpoint.acquire(purpose, *priority).await?);
             let may_be_stale = connection.may_be_stale;
             let session = Session::new(endpoint.clone());
             let mut lease = Self { connection: Some(connection), session, is_broken: false, is_abandoned: false };

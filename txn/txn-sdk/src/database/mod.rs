@@ -10,6 +10,7 @@ mod isolation;
 mod lease;
 #[cfg(feature = "postgres")]
 mod pooler;
+mod priority;
 mod query;
 mod replication;
 mod sdk_pool;

@@ -173,7 +173,8 @@ impl SdkPool {
     }
 
     async fn query_status(&self) -> Result<Option<StandbyStatus>, DatabaseError> {
-        let mut tx = self.begin(SqlTransactionPurpose::Read).await?;
+        // The relay may wait for this result, too.
+        let mut tx = self.with_high_priority().begin(SqlTransactionPurpose::Read).await?;
         let status = read_status(&mut tx).await?;
         tx.commit().await?;
         Ok(status)

@@ -7,7 +7,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{
     ConnectionLease, ConnectionLimit, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel,
     OpenTransaction, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, SqlTransaction, SqlTransactionPurpose,
-    endpoint::DatabaseEndpoint, require_primary, session::SessionLabel, user_transaction::writer_permit,
+    endpoint::DatabaseEndpoint, priority::Priority, require_primary, session::SessionLabel,
+    user_transaction::writer_permit,
 };
 
 const DEFAULT_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,16 +24,27 @@ pub(crate) struct SdkPool {
     pub(crate) isolation: Option<IsolationLevel>,
     /// How long the SDK's own transactions wait for a lock.
     pub(crate) lock_timeout: Duration,
+    pub(super) priority: Priority,
 }
 
 impl SdkPool {
     pub(crate) fn new(database: &impl Database) -> Result<Self, DatabaseError> {
         let endpoint = DatabaseEndpoint::of(database.driver_pool().ok_or(DatabaseError::Unsupported)?);
-        Ok(Self { adapter: Arc::new(database.clone()), endpoint, isolation: None, lock_timeout: DEFAULT_LOCK_TIMEOUT })
+        Ok(Self {
+            adapter: Arc::new(database.clone()),
+            endpoint,
+            isolation: None,
+            lock_timeout: DEFAULT_LOCK_TIMEOUT,
+            priority: Priority::Normal,
+        })
     }
 
     pub(crate) fn with_lock_timeout(&self, lock_timeout: Duration) -> Self {
         Self { lock_timeout, ..self.clone() }
+    }
+
+    pub(crate) fn with_high_priority(&self) -> Self {
+        Self { priority: Priority::High, ..self.clone() }
     }
 
     /// Returns a pool with reserved connections of its own, which count toward `limit`.
@@ -87,7 +99,7 @@ impl SdkPool {
         first: &'a [String],
         permits: Vec<OwnedSemaphorePermit>,
     ) -> SqlFuture<'a, SqlTransaction> {
-        let begin = ConnectionLease::acquire(&self.endpoint, purpose, move |lease| {
+        let begin = ConnectionLease::acquire(self, purpose, move |lease| {
             let mut script = vec![self.begin_statement(purpose)];
             script.extend(lease.session().label.map(SessionLabel::lock));
             script.extend_from_slice(first);
@@ -163,8 +175,7 @@ impl SdkPool {
         &self,
         request: impl for<'l> Fn(&'l mut ConnectionLease) -> SqlFuture<'l, T>,
     ) -> Result<T, DatabaseError> {
-        let (mut lease, output) =
-            ConnectionLease::acquire(&self.endpoint, SqlTransactionPurpose::Read, request).await?;
+        let (mut lease, output) = ConnectionLease::acquire(self, SqlTransactionPurpose::Read, request).await?;
         lease.release();
         Ok(output)
     }

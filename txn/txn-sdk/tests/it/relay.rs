@@ -16,6 +16,7 @@ use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
     outbox_fixture::{
         ADMIN, LEASES, OutboxFixture, SECRET, TOPIC, create_tables, expect_database_error, plain_insert, security_of,
+        speaks_mysql,
     },
     producer::sample,
 };
@@ -38,8 +39,20 @@ mod on_mysql {
 }
 
 mod on_postgres_and_mysql {
-    crate::databases::column!(postgres, sqlx::PgPool, Postgres, relay_that_vanishes_in_a_transaction_blocks_no_other);
-    crate::databases::column!(mysql, sqlx::MySqlPool, MySql, relay_that_vanishes_in_a_transaction_blocks_no_other);
+    crate::databases::column!(
+        postgres,
+        sqlx::PgPool,
+        Postgres,
+        relay_that_vanishes_in_a_transaction_blocks_no_other,
+        rows_flow_while_checkbacks_queue_for_a_connection
+    );
+    crate::databases::column!(
+        mysql,
+        sqlx::MySqlPool,
+        MySql,
+        relay_that_vanishes_in_a_transaction_blocks_no_other,
+        rows_flow_while_checkbacks_queue_for_a_connection
+    );
 }
 
 fn relay_options(fixture: &OutboxFixture) -> RelayOptions {
@@ -251,6 +264,32 @@ async fn relay_that_vanishes_in_a_transaction_blocks_no_other<D: TestDatabase>(e
 
     let _second = fixture.relay::<D>().await;
     fixture.expect_published(&["first", "second"]).await;
+}
+
+/// Each checkback waits for the lock of its marker. Together they wait longer than the pool's timeout.
+async fn rows_flow_while_checkbacks_queue_for_a_connection<D: TestDatabase>(engine: DatabaseEngine) {
+    let fixture = OutboxFixture::start(engine).await;
+    let markers = open_markers(fixture.database.open::<D>().await).await;
+    let mut rows = Vec::new();
+    for _ in 0..200 {
+        let id = TransactionId::born_at(mq_client::now().minus(Duration::from_secs(120)));
+        fixture.abandon_half(id, &markers, "open").await;
+        let hex = id.to_string().replace('-', "");
+        let bytes = if speaks_mysql(engine) { format!("x'{hex}'") } else { format!("'\\x{hex}'") };
+        rows.push(format!("(0, 1, {bytes}, '{TOPIC}')"));
+    }
+    let insert = format!("INSERT INTO checkback_marker (group_id, state, tx_id, topic) VALUES {}", rows.join(", "));
+    let _open = Box::pin(fixture.database.lock(insert.leak())).await;
+    let relay = fixture.relay::<D>().await;
+    let unknown = || sample(&relay.counters(), "txn_check_total", Some("unknown"));
+    // The first checkbacks may have come before the database was opened.
+    eventually("the relay leads", async || equal(fixture.database.count(LEASES).await, 1)).await;
+    let before = unknown();
+    eventually("checkbacks wait for the locks", async || unknown() > before + 2).await;
+
+    fixture.commit(plain_insert("plain")).await;
+    eventually("the row is published", async || equal(fixture.waiting_rows().await, 0)).await;
+    assert!(unknown() < before + 200, "the row has waited for the checkbacks");
 }
 
 #[tokio::test]

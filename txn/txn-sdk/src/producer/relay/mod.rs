@@ -78,7 +78,7 @@ struct BacklogCount {
 impl OutboxRelay {
     pub(crate) fn new(pool: &SdkPool, database_id: DatabaseId, handle: Arc<RelayHandle>) -> Self {
         Self {
-            pool: pool.with_lock_timeout(LOCK_TIMEOUT),
+            pool: pool.with_lock_timeout(LOCK_TIMEOUT).with_high_priority(),
             database_id,
             handle,
             holder: TransactionId::generate(),
