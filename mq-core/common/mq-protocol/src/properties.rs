@@ -122,6 +122,9 @@ pub mod name {
 pub const MAX_ERROR_BYTES: usize = 1024;
 /// The limit of an order key, and the size of its column in `checkback_order`.
 pub const MAX_ORDER_KEY_BYTES: usize = 128;
+/// The properties with which Apache's clients delay a message.
+pub const DELAY_PROPERTIES: [&str; 4] =
+    [name::DELAY, name::TIMER_DELIVER_MS, name::TIMER_DELAY_MS, name::TIMER_DELAY_SEC];
 /// Bytes that a handler's error leaves free for properties that a delay adds.
 const ROOM_BESIDE_ERROR: usize = 2048;
 

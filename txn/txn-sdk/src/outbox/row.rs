@@ -1,6 +1,7 @@
 //! Turns a message into a row of the outbox, and back. Pure.
 
 use mq_client::{Message, property};
+use mq_protocol::properties::DELAY_PROPERTIES;
 use mq_protocol::unique_key::derive_unique_key;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -60,6 +61,9 @@ pub(crate) fn to_message(row: &OutboxRow) -> Result<Message, String> {
     for (name, value) in properties {
         if COLUMN_PROPERTIES.contains(&name.as_str()) {
             return Err(format!("the properties have {name}: use the column for it"));
+        }
+        if DELAY_PROPERTIES.contains(&name.as_str()) {
+            return Err(format!("the properties have {name}: use the column delay_ms for a delay"));
         }
         if name == property::MAX_CHECKS {
             return Err(format!("the outbox does not support the property {name}: remove it"));

@@ -73,30 +73,33 @@ async fn rejected_row_holds_back_only_its_order_key_until_an_operator_acts<D: Te
     fixture.commit_ordered("a", "a1 a2 a3").await;
     fixture.commit_ordered("b", &format!("b1 {} b3", "x".repeat(1025))).await;
     fixture.commit_ordered("c", "c1").await;
-    fixture.commit(plain_insert("late tagged plain")).await;
+    fixture.commit(plain_insert("late tagged level plain")).await;
     for change in [
         r#"properties = '{"UNIQ_KEY": "1"}' WHERE body = 'a2'"#,
         "delay_ms = 2678400000 WHERE body = 'late'",
         r#"properties = '{"TAGS": "gift"}' WHERE body = 'tagged'"#,
+        r#"properties = '{"DELAY": "3"}' WHERE body = 'level'"#,
     ] {
         fixture.commit(format!("UPDATE checkback_outbox SET {change}")).await;
     }
     let txn = fixture.producer::<D>(PublishMode::Outbox).await;
     let table = OutboxTable::new(&fixture.database.open::<D>().await).unwrap();
-    let rejected: Vec<OutboxEntry> = eventually("four rows are rejected", async || {
-        matching(table.list(|entry| entry.is_rejected, 10).await.unwrap(), |entries| entries.len() == 4)
+    let rejected: Vec<OutboxEntry> = eventually("five rows are rejected", async || {
+        matching(table.list(|entry| entry.is_rejected, 10).await.unwrap(), |entries| entries.len() == 5)
     })
     .await;
-    for (entry, reason) in rejected.iter().zip(["UNIQ_KEY", "maxMessageSize", "transactionMaxDelaySec", "TAGS"]) {
+    for (entry, reason) in
+        rejected.iter().zip(["UNIQ_KEY", "maxMessageSize", "transactionMaxDelaySec", "TAGS", "delay_ms"])
+    {
         assert!(entry.last_error.contains(reason), "{reason} in: {entry:?}");
     }
 
     fixture.commit_ordered("a", "a4").await;
     fixture.commit_ordered("c", "c2").await;
-    fixture.expect_published_while_rows_wait(&["a1", "b1", "c1", "c2", "plain"], 7).await;
+    fixture.expect_published_while_rows_wait(&["a1", "b1", "c1", "c2", "plain"], 8).await;
     let gauge = |name: &str| sample(&txn.counters(), name, None);
     let gauges = ["outbox_waiting_rows", "outbox_rejected_rows", "outbox_has_relay"];
-    eventually("the gauges show the rows", async || equal(gauges.map(gauge), [7, 4, 1])).await;
+    eventually("the gauges show the rows", async || equal(gauges.map(gauge), [8, 5, 1])).await;
 
     fixture.commit(format!("UPDATE checkback_outbox SET properties = NULL WHERE seq = {}", rejected[0].seq.0)).await;
     assert!(table.retry(rejected[0].seq).await.unwrap());

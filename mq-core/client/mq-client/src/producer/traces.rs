@@ -6,7 +6,7 @@ use mq_protocol::ByteString;
 use mq_protocol::command::Command;
 use mq_protocol::header::SendMessageResponse;
 use mq_protocol::ids::UnixMillis;
-use mq_protocol::properties::{Properties, name};
+use mq_protocol::properties::{DELAY_PROPERTIES, Properties, name};
 
 use super::outgoing_message::OutgoingMessage;
 use super::{HalfReceipt, Producer, SendReceipt, SendStatus, Verdict};
@@ -17,7 +17,6 @@ use crate::trace::{TraceRecord, TracedMessage, TracedMessageKind, Tracer};
 
 /// The region that Apache's client writes for the end of a transaction whose message has none.
 const DEFAULT_REGION: &str = "DefaultRegion";
-const DELAYS: [&str; 4] = [name::DELAY, name::TIMER_DELIVER_MS, name::TIMER_DELAY_MS, name::TIMER_DELAY_SEC];
 
 /// The data of a message for its trace.
 pub(super) struct MessageTraceInfo {
@@ -36,7 +35,7 @@ impl MessageTraceInfo {
             () if properties.get(name::TRANSACTION_PREPARED).is_some_and(|half| half == "true") => {
                 TracedMessageKind::Half
             }
-            () if DELAYS.into_iter().any(has) => TracedMessageKind::Delayed,
+            () if DELAY_PROPERTIES.into_iter().any(has) => TracedMessageKind::Delayed,
             () => TracedMessageKind::Normal,
         };
         let (tags, keys) = texts(properties);

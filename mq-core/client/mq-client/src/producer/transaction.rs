@@ -6,7 +6,7 @@ use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{EndTransaction, SendMessageResponse};
 use mq_protocol::message_id::parse_offset_id;
-use mq_protocol::properties::{MAX_ORDER_KEY_BYTES, name};
+use mq_protocol::properties::{DELAY_PROPERTIES, MAX_ORDER_KEY_BYTES, name};
 use mq_protocol::sys_flag;
 
 use super::attempts::SendTarget;
@@ -15,10 +15,6 @@ use crate::client::{FailoverRetryPolicy, RequestOptions};
 use crate::error::{CallError, ClientError, RouteError, SendError, SendFailure};
 use crate::message::Message;
 use crate::remoting::{BackoffWaitPolicy, LingerPolicy};
-
-/// Properties that would move the half message to the delay topic. On Apache's brokers it would lose its transaction
-/// there.
-const DELAYS: [&str; 4] = [name::DELAY, name::TIMER_DELIVER_MS, name::TIMER_DELAY_MS, name::TIMER_DELAY_SEC];
 
 /// From this number of open transactions on, their requests wait for each other.
 const LINGER_MIN_TRANSACTIONS: usize = 24;
@@ -57,7 +53,8 @@ impl Producer {
     ///
     /// [`SendFailure::Invalid`] if the message has a delay, cannot be ordered, or is invalid as for [`Producer::send`].
     pub fn check_half(&self, message: &Message) -> Result<(), SendError> {
-        let delay = DELAYS.into_iter().find(|delay| message.properties.get(delay).is_some());
+        // These would move the half message to the delay topic. On Apache's brokers it would lose its transaction there.
+        let delay = DELAY_PROPERTIES.into_iter().find(|delay| message.properties.get(delay).is_some());
         let checked = match delay {
             Some(delay) => {
                 Err(format!("a transactional message cannot have {delay}: only `delay_from_commit` can delay it"))
