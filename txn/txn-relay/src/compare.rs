@@ -18,7 +18,7 @@ use mq_client::{ClientOptions, Filter, MessageQueue, QueueOffset, ReceivedMessag
 use mq_protocol::body::{TxnSelector, TxnState};
 use mq_protocol::cluster::BrokerState;
 use mq_protocol::topic;
-use txn_sdk::{CommittedMarker, DEFAULT_GROUP, MarkerList, RelayDatabaseOptions, TransactionId};
+use txn_sdk::{CommittedMarker, DEFAULT_GROUP, MarkerList, TransactionId};
 
 use crate::config::{ConfiguredDatabase, DatabaseArguments, NameServerArguments};
 use crate::database::with_pool;
@@ -90,9 +90,7 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     let born = UnixMillis(since.as_millisecond())..end;
     ensure!(born.start < end.min(mq_client::now()), "--since must be in the past, and before --until");
 
-    let mut databases = databases.load(RelayDatabaseOptions { groups: vec![group.clone()], ..Default::default() })?;
-    databases.retain(|database| database.options.groups.contains(group));
-    ensure!(!databases.is_empty(), "no database of the file has the producer group {group}: check --group");
+    let databases = databases.load_group(group)?;
     let committed = read_markers(&databases, group, &born).await?;
     let markers = &committed.markers;
     let mut horizon = committed.horizon;

@@ -47,6 +47,14 @@ impl DatabaseArguments {
         let options = RelayDatabaseOptions { name: "default".to_owned(), ..flags };
         Ok(vec![ConfiguredDatabase { hosts: HostPool::new(url, self.schema.as_deref())?, options }])
     }
+
+    /// Leaves out the databases of a file that lack the producer group.
+    pub(crate) fn load_group(&self, group: &str) -> Result<Vec<ConfiguredDatabase>> {
+        let mut databases = self.load(RelayDatabaseOptions { groups: vec![group.to_owned()], ..Default::default() })?;
+        databases.retain(|database| database.options.groups.iter().any(|name| name == group));
+        ensure!(!databases.is_empty(), "no database of the file has the producer group {group}: check --group");
+        Ok(databases)
+    }
 }
 
 pub(crate) struct ConfiguredDatabase {

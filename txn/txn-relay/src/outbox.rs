@@ -87,10 +87,10 @@ enum Mode {
 impl OutboxArguments {
     /// Returns the chosen outboxes with the names of their databases. A `group` leaves out the databases that lack it.
     async fn open(&self, group: Option<&String>) -> Result<Vec<(String, OutboxTable)>> {
-        let mut databases = self
-            .databases
-            .load(RelayDatabaseOptions { groups: Vec::from_iter(group.cloned()), ..Default::default() })?;
-        databases.retain(|database| group.is_none_or(|group| database.options.groups.contains(group)));
+        let mut databases = match group {
+            Some(group) => self.databases.load_group(group)?,
+            None => self.databases.load(RelayDatabaseOptions::default())?,
+        };
         databases.retain(|database| self.name.as_ref().is_none_or(|name| *name == database.options.name));
         ensure!(!databases.is_empty(), "the file has no such database: check --name and --group");
         let mut tables = Vec::new();

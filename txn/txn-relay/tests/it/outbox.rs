@@ -173,7 +173,7 @@ async fn command_changes_only_the_databases_that_it_names() {
         ("discard 1", 1, "choose one with --name"),
         ("retry 1", 1, "choose one with --name"),
         ("discard 1 --name database-3", 1, "check --name"),
-        ("switch-topic --group unrelated --topic PAID --to half-messages", 1, "no such database"),
+        ("switch-topic --group unrelated --topic PAID --to half-messages", 1, "check --group"),
         ("discard 1 --name database-2", 0, "Row 1 is deleted"),
     ] {
         run_with(command, "--config", &config.path).await.expect(status, text);
