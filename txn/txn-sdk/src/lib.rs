@@ -141,9 +141,10 @@ pub use mq_client::{
 pub use mq_client::{TlsConnector, TlsError};
 pub use outbox::{OutboxEntry, OutboxTable, PublishMode, SwitchTopicError};
 pub use producer::{
-    BuildError, CheckRequest, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker, OutboxBacklog,
-    PendingTransaction, PublishReceipt, Transaction, TxnError, TxnProducer, TxnProducerBuilder, VerdictSource,
+    BuildError, CheckRequest, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker, PendingTransaction,
+    PublishReceipt, Transaction, TxnError, TxnProducer, TxnProducerBuilder, VerdictSource,
 };
 pub use relay::{DEFAULT_GROUP, RelayDatabase, RelayDatabaseOptions, RelayDatabaseStatus, RelayOptions, TxnRelay};
+pub use tables::lease::OutboxBacklog;
 pub use tables::marker::{CommittedMarker, MarkerGroupAndTopic};
 pub use tables::outbox::OutboxSequence;

@@ -24,7 +24,7 @@ use crate::database::{Database, SdkPool};
 use crate::id::DATABASE_PROPERTY;
 use crate::marker::MarkerStore;
 use crate::metrics::MetricSample;
-use crate::tables::marker::MarkerGroupAndTopic;
+use crate::tables::{lease::OutboxBacklog, marker::MarkerGroupAndTopic};
 pub(crate) use builder::{DEFAULT_SEND_TIMEOUT, respond};
 pub(crate) use half::{ProducerParts, ProducerState};
 pub(crate) use relay::{OutboxRelay, RelayHandle};
@@ -38,7 +38,6 @@ pub use builder::{BuildError, NoChecker, TxnProducerBuilder};
 pub use custom_checker::{CheckRequest, CustomChecker, PendingTransaction};
 pub use error::{CommitError, InDoubtError, TxnError};
 pub use publication::{MessageSet, PublishReceipt};
-pub use relay::OutboxBacklog;
 pub use transaction::Transaction;
 
 /// The age from which a checkback rolls back a relay's half message without a marker. A batch that is fenced off is only

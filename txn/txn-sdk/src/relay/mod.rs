@@ -20,7 +20,8 @@ use tracing::Instrument;
 
 use crate::database::{ConnectionLimit, Database, DatabaseError, SdkPool};
 use crate::metrics::MetricSample;
-use crate::producer::{BuildError, OutboxBacklog};
+use crate::producer::BuildError;
+use crate::tables::lease::OutboxBacklog;
 use database::DatabaseTask;
 use group::{GroupClient, GroupOptions};
 use table::{DatabaseEntry, DatabaseTable};

@@ -10,12 +10,18 @@ pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(6);
 /// The holder of each lease that has not expired, by its group.
 pub(crate) type LeaseHolders = BTreeMap<String, Vec<u8>>;
 
-/// The rows of one producer group in the outbox.
+/// The rows of one producer group in an outbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Backlog {
-    pub(crate) rows: u64,
-    pub(crate) rejected_rows: u64,
-    pub(crate) oldest_row_age: Duration,
+#[non_exhaustive]
+pub struct OutboxBacklog {
+    /// All rows, including the rejected ones.
+    pub rows: u64,
+    /// The rows that wait for an operator.
+    pub rejected_rows: u64,
+    /// The time since the oldest row was inserted.
+    pub oldest_row_age: Duration,
+    /// Whether any relay holds the group's lease.
+    pub has_relay: bool,
 }
 
 /// What a relay reads at each renewal of its leases.
@@ -24,7 +30,8 @@ pub(crate) struct LeaseSnapshot {
     pub(crate) is_primary: bool,
     pub(crate) database: Option<DatabaseId>,
     pub(crate) holders: LeaseHolders,
-    pub(crate) backlogs: BTreeMap<String, Backlog>,
+    /// They leave `has_relay` to the caller, because the holders change more often than the rows are counted.
+    pub(crate) backlogs: BTreeMap<String, OutboxBacklog>,
 }
 
 /// A lease that ends too late was written before the clock was set back, and counts as expired.
@@ -68,10 +75,11 @@ pub(crate) async fn select_snapshot(pool: &SdkPool, with_backlogs: bool) -> Resu
             "database" => snapshot.database = DatabaseId::from_slice(&row.bytes("id")?),
             "lease" => snapshot.holders.extend([read_holder(&row)?]),
             _ => {
-                let backlog = Backlog {
+                let backlog = OutboxBacklog {
                     rows: row.number("waiting")?.unsigned_abs(),
                     rejected_rows: row.number("rejected")?.unsigned_abs(),
                     oldest_row_age: Duration::from_millis(row.number("age_ms")?.max(0).unsigned_abs()),
+                    has_relay: false,
                 };
                 snapshot.backlogs.insert(row.lossy_text("producer_group")?, backlog);
             }

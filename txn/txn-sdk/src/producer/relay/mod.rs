@@ -24,11 +24,10 @@ use crate::clock;
 use crate::database::{DatabaseError, SdkPool, with_timeout};
 use crate::id::{DatabaseId, TransactionId};
 use crate::tables::{
-    lease::{self, Backlog, LEASE_DURATION, LeaseHolders},
+    lease::{self, LEASE_DURATION, LeaseHolders, OutboxBacklog},
     outbox::{self, Destination, DestinationFilter},
 };
 use batch::RowFailure;
-pub use status::OutboxBacklog;
 pub(crate) use status::RelayHandle;
 
 /// How long the relay waits for a lock.
@@ -71,7 +70,7 @@ struct PassResult {
 
 /// The last count of the outbox's rows.
 struct BacklogCount {
-    backlogs: BTreeMap<String, Backlog>,
+    backlogs: BTreeMap<String, OutboxBacklog>,
     next_count: Instant,
 }
 
@@ -191,12 +190,10 @@ impl OutboxRelay {
         Ok(())
     }
 
-    fn update_backlogs(&self, counted: &BTreeMap<String, Backlog>, holders: &LeaseHolders) {
-        let mut backlogs = BTreeMap::new();
-        for group in counted.keys().chain(holders.keys()) {
-            let Backlog { rows, rejected_rows, oldest_row_age } = counted.get(group).copied().unwrap_or_default();
-            let has_relay = holders.contains_key(group);
-            backlogs.insert(group.clone(), OutboxBacklog { rows, rejected_rows, oldest_row_age, has_relay });
+    fn update_backlogs(&self, counted: &BTreeMap<String, OutboxBacklog>, holders: &LeaseHolders) {
+        let mut backlogs = counted.clone();
+        for group in holders.keys() {
+            backlogs.entry(group.clone()).or_default().has_relay = true;
         }
         self.handle.update(|status| status.backlogs = backlogs);
     }

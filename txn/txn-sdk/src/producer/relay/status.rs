@@ -1,25 +1,12 @@
 //! What a relay shares with the producer or the program that runs it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::sync::{Notify, watch};
 
 use crate::database::DatabaseError;
 use crate::metrics::MetricSample;
-
-/// The rows of one producer group in an outbox.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct OutboxBacklog {
-    /// All rows, including the rejected ones.
-    pub rows: u64,
-    /// The rows that wait for an operator.
-    pub rejected_rows: u64,
-    /// The time since the oldest row was inserted.
-    pub oldest_row_age: Duration,
-    /// Whether any relay holds the group's lease.
-    pub has_relay: bool,
-}
+use crate::tables::lease::OutboxBacklog;
 
 impl OutboxBacklog {
     /// Returns the gauges `outbox_waiting_rows`, `outbox_rejected_rows`, `outbox_oldest_row_seconds` and `outbox_has_relay`.
