@@ -80,6 +80,18 @@ async fn list_selects_rows_by_its_flags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_that_explain_suggests_finds_a_waiting_row() {
+    let cluster = start_cluster("").await;
+    let database = ServiceDatabase::new().await;
+    insert_rows(&database.pool, "message_keys", "('order-7'), ('order-8')").await;
+    let admin = Admin::new(ClientOptions::new(cluster.name_servers())).unwrap();
+    let fix = admin.explain("order-7", None).await.unwrap().missing.remove(0).fix;
+    let command = fix.split('`').find_map(|part| part.strip_prefix("txn-relay ")).expect(&fix);
+    let words = command.split(' ').map(|word| if word == "URL" { database.url.as_str() } else { word });
+    assert_eq!(run(&Vec::from_iter(words)).await.columns(&[KEYS]), ["order-7"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_rows_are_published_after_a_retry() {
     let cluster = start_cluster("").await;
     let database = ServiceDatabase::new().await;
