@@ -57,9 +57,11 @@ impl DatabaseEntry {
         }
     }
 
-    /// `None`: the database is not open, has a duplicate id, or lacks the group.
+    /// `None`: the database is not open, is down, has a duplicate id, or lacks the group. Checkbacks that waited for a database that
+    /// is down would fill the broker's limit for the group, and delay those of the other databases.
     pub(super) fn markers_of(&self, group: &str) -> Option<MarkerStore> {
-        if self.is_duplicate { None } else { self.markers.get(group).cloned() }
+        let is_down = self.relay.status().renewal_error.as_ref().is_some_and(|error| error.is_outage());
+        if is_down || self.is_duplicate { None } else { self.markers.get(group).cloned() }
     }
 }
 
