@@ -38,6 +38,10 @@ mod on_mysql {
     crate::databases::column!(mysql, sqlx::MySqlPool, MySql, cleanup_deletes_the_locks_of_idle_order_keys);
 }
 
+mod on_postgres {
+    crate::databases::column!(postgres, sqlx::PgPool, Postgres, slow_database_gets_smaller_batches);
+}
+
 mod on_postgres_and_mysql {
     crate::databases::column!(
         postgres,
@@ -293,6 +297,19 @@ async fn rows_flow_while_checkbacks_queue_for_a_connection<D: TestDatabase>(engi
     fixture.commit(plain_insert("plain")).await;
     eventually("the row is published", async || equal(fixture.waiting_rows().await, 0)).await;
     assert!(unknown() < before + 200, "the row has waited for the checkbacks");
+}
+
+/// A full batch takes longer than the 5 s after which a checkback rolls it back.
+async fn slow_database_gets_smaller_batches<D: TestDatabase>(engine: DatabaseEngine) {
+    let fixture = OutboxFixture::start(engine).await;
+    let slow_delete =
+        "CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.03); RETURN OLD; END';
+        CREATE TRIGGER pause BEFORE DELETE ON checkback_outbox FOR EACH ROW EXECUTE FUNCTION pause()";
+    fixture.database.run(slow_delete).await;
+    let bodies = ["plain"; 256];
+    fixture.commit(plain_insert(&bodies.join(" "))).await;
+    let _relay = fixture.relay::<D>().await;
+    fixture.expect_published(&bodies).await;
 }
 
 #[tokio::test]

@@ -39,6 +39,8 @@ const MAX_ERROR_BYTES: usize = 1000;
 #[derive(Default)]
 pub(super) struct BatchResult {
     pub(super) published: usize,
+    /// The batch took so long that a checkback has rolled it back.
+    pub(super) is_fenced: bool,
     /// The rows that have no half message for a reason of their own. Later rows of their order keys wait behind them.
     pub(super) failures: Vec<RowFailure>,
 }
@@ -54,6 +56,13 @@ impl RowFailure {
     fn new(row: StoredRow, error: &str, unavailable: Option<Destination>) -> Self {
         Self { row, error: Properties::one_line(error, MAX_ERROR_BYTES), unavailable }
     }
+}
+
+enum BatchOutcome {
+    Committed,
+    Fenced,
+    /// For example, another relay was faster.
+    RolledBack,
 }
 
 /// A row whose message is ready to be sent.
@@ -99,10 +108,15 @@ pub(super) async fn publish(
         }
     }
     let (rows, halves): (Vec<_>, Vec<_>) = stored.into_iter().unzip();
-    if !rows.is_empty() && Box::pin(commit(pool, producer, &rows, halves)).await? {
-        result.published = rows.len();
-        producer.counters.outbox_relayed.add(rows.len() as u64);
+    if rows.is_empty() {
+        return Ok(result);
     }
+    match Box::pin(commit(pool, producer, &rows, halves)).await? {
+        BatchOutcome::Committed => result.published = rows.len(),
+        BatchOutcome::Fenced => result.is_fenced = true,
+        BatchOutcome::RolledBack => {}
+    }
+    producer.counters.outbox_relayed.add(result.published as u64);
     Ok(result)
 }
 
@@ -196,18 +210,19 @@ fn is_rejection(error: &TxnError) -> bool {
     }
 }
 
-/// Commits the batch and ends its half messages. False: it was rolled back, because another transaction was faster.
+/// Commits the batch and ends its half messages.
 async fn commit(
     pool: &SdkPool,
     producer: &ProducerState,
     rows: &[LinkedRow],
     mut halves: Vec<UncommittedMessageGuard>,
-) -> Result<bool, DatabaseError> {
+) -> Result<BatchOutcome, DatabaseError> {
     let mut tx = pool.begin_for_relay().await?;
     let barrier = pool.barrier(&mut tx).await?;
     match replace_rows_with_markers(&mut tx, producer, rows).await.map_err(SqlCommitError::classify) {
         Ok(true) => {}
-        Ok(false) | Err(SqlCommitError::Fenced(_)) => return tx.rollback().await.map(|()| false),
+        Ok(false) => return tx.rollback().await.map(|()| BatchOutcome::RolledBack),
+        Err(SqlCommitError::Fenced(_)) => return tx.rollback().await.map(|()| BatchOutcome::Fenced),
         Err(error) => return Err(error.into()),
     }
     halves.iter_mut().for_each(UncommittedMessageGuard::leave_to_checkback);
@@ -219,8 +234,9 @@ async fn commit(
         join_all(Vec::from_iter(halves.iter_mut().map(|half| half.end(verdict)))).await;
     }
     match outcome {
-        CommitOutcome::Committed => Ok(true),
-        CommitOutcome::Fenced | CommitOutcome::Ended => Ok(false),
+        CommitOutcome::Committed => Ok(BatchOutcome::Committed),
+        CommitOutcome::Fenced => Ok(BatchOutcome::Fenced),
+        CommitOutcome::Ended => Ok(BatchOutcome::RolledBack),
         // Rows and markers have changed together or not at all. The next pass and the checkbacks see which.
         CommitOutcome::Rejected(error) | CommitOutcome::Unknown(error) => Err(error),
     }

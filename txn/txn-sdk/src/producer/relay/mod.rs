@@ -27,7 +27,8 @@ use crate::tables::{
     lease::{self, LEASE_DURATION, LeaseHolders, OutboxBacklog},
     outbox::{self, Destination, DestinationFilter},
 };
-use batch::RowFailure;
+use batch::{BatchResult, RowFailure};
+use pacing::BatchLimit;
 pub(crate) use status::RelayHandle;
 
 /// How long the relay waits for a lock.
@@ -54,6 +55,7 @@ pub(crate) struct OutboxRelay {
     holder: TransactionId,
     producers: Mutex<BTreeMap<String, Arc<ProducerState>>>,
     group_added: Notify,
+    batch_limit: Mutex<BatchLimit>,
     /// The groups whose leases this relay holds.
     led_groups: watch::Sender<Vec<String>>,
     /// Since when each destination has been unavailable.
@@ -83,6 +85,7 @@ impl OutboxRelay {
             holder: TransactionId::generate(),
             producers: Mutex::default(),
             group_added: Notify::new(),
+            batch_limit: Mutex::new(BatchLimit::MAX),
             led_groups: watch::Sender::default(),
             unavailable: watch::Sender::default(),
         }
@@ -307,8 +310,9 @@ impl OutboxRelay {
         for mut rows in Vec::from_iter(listed.chunk_by(|one, other| one.group == other.group)) {
             let Some(producer) = self.producers.lock().get(&rows[0].group).cloned() else { continue };
             while !rows.is_empty() {
-                let (batch, rest) = pacing::next_batch(rows);
+                let (batch, rest) = self.batch_limit.lock().split(rows);
                 let result = Box::pin(batch::publish(&self.pool, &producer, batch)).await?;
+                self.adjust_batch_limit(batch.len(), &result);
                 pass.published += result.published;
                 for failure in result.failures {
                     pass.rejected += usize::from(failure.unavailable.is_none());
@@ -319,6 +323,16 @@ impl OutboxRelay {
             }
         }
         Ok(pass)
+    }
+
+    fn adjust_batch_limit(&self, rows: usize, result: &BatchResult) {
+        let mut limit = self.batch_limit.lock();
+        if result.is_fenced {
+            tracing::warn!(rows, "a checkback has rolled back a batch that took too long; the relay tries fewer rows");
+            *limit = BatchLimit::after_fence(rows);
+        } else if result.published > 0 {
+            *limit = limit.after_commit();
+        }
     }
 
     /// Rejects a row, or sets its destination aside. The row keeps the reason.

@@ -15,15 +15,31 @@ const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(3), Duration
 /// The shortest and the longest pause before an unavailable database or destination is tried again.
 const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-/// Splits off the next batch.
-pub(super) fn next_batch(rows: &[ListedRow]) -> (&[ListedRow], &[ListedRow]) {
-    let mut bytes = 0;
-    let fits = |row: &&ListedRow| {
-        bytes += row.bytes;
-        bytes <= MAX_BATCH_BYTES
-    };
-    let count = rows.iter().take(MAX_BATCH_ROWS).take_while(fits).count();
-    rows.split_at(count.max(1).min(rows.len()))
+/// The most rows of a batch. It shrinks while checkbacks roll batches back, or a slow database would never commit one.
+#[derive(Clone, Copy)]
+pub(super) struct BatchLimit(usize);
+
+impl BatchLimit {
+    pub(super) const MAX: Self = Self(MAX_BATCH_ROWS);
+
+    /// Splits off the next batch.
+    pub(super) fn split(self, rows: &[ListedRow]) -> (&[ListedRow], &[ListedRow]) {
+        let mut bytes = 0;
+        let fits = |row: &&ListedRow| {
+            bytes += row.bytes;
+            bytes <= MAX_BATCH_BYTES
+        };
+        let count = rows.iter().take(self.0).take_while(fits).count();
+        rows.split_at(count.max(1).min(rows.len()))
+    }
+
+    pub(super) fn after_fence(rows: usize) -> Self {
+        Self(rows.div_ceil(2))
+    }
+
+    pub(super) fn after_commit(self) -> Self {
+        Self((self.0 + self.0.div_ceil(8)).min(MAX_BATCH_ROWS))
+    }
 }
 
 /// Returns the pause after a pass, which no commit shortens. It is at least as long as the listing has taken, because a table
@@ -60,8 +76,14 @@ mod tests {
         ] {
             let row = |bytes: &usize| ListedRow { seq: OutboxSequence(0), group: String::new(), bytes: *bytes };
             let rows: Vec<_> = sizes.iter().map(row).collect();
-            let (batch, rest) = next_batch(&rows);
+            let (batch, rest) = BatchLimit::MAX.split(&rows);
             assert_eq!((batch.len(), rest.len()), (expected, rows.len() - expected), "{sizes:?}");
         }
+    }
+
+    #[test]
+    fn limit_recovers_after_a_fence() {
+        let limits = std::iter::successors(Some(BatchLimit::after_fence(1)), |limit| Some(limit.after_commit()));
+        assert_eq!(limits.take(40).map(|limit| limit.0).max(), Some(MAX_BATCH_ROWS));
     }
 }
