@@ -15,7 +15,7 @@ use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
     fake_broker::{FakeBroker, SendBehavior},
     inbox::paid,
-    outbox_fixture::{OutboxFixture, TOPIC, ordered_insert, plain_insert},
+    outbox_fixture::{OutboxFixture, TOPIC, ordered_insert, plain_insert, speaks_mysql},
     producer::{INSERT_ORDER, outbox_producer, pay, sample},
 };
 
@@ -164,7 +164,9 @@ async fn large_body_is_published<D: TestDatabase>(engine: DatabaseEngine) {
 async fn failed_insert_of_a_large_body_is_not_in_doubt<D: TestDatabase>(engine: DatabaseEngine) {
     let fixture = OutboxFixture::start(engine).await;
     let txn = fixture.producer::<D>(PublishMode::Outbox).await;
-    fixture.database.run("ALTER TABLE checkback_outbox RENAME COLUMN id TO renamed").await;
+    // MySQL renames no column that a constraint uses.
+    let change = if speaks_mysql(engine) { "ADD required INTEGER NOT NULL" } else { "RENAME COLUMN id TO renamed" };
+    fixture.database.run(format!("ALTER TABLE checkback_outbox {change}").leak()).await;
     let result = pay(&txn, plain("x".repeat(LARGE_BODY_BYTES))).await;
     assert!(matches!(result, Err(CommitError::RolledBack(TxnError::CommitRejected(_)))), "{result:?}");
     assert_eq!(fixture.database.orders().await, 0);
