@@ -54,6 +54,7 @@ impl DatabaseTask {
     async fn open(&self) -> Result<Vec<MarkerStore>, DatabaseError> {
         let mut is_advice_logged = false;
         while !self.retry_outages(|| self.has_tables()).await? && !self.options.create_tables {
+            self.table.set_health(self.index, Health::Opening);
             if !std::mem::replace(&mut is_advice_logged, true) {
                 tracing::warn!(
                     "the checkback_* tables are missing or too old, and the relay waits for them: run the service's migrations \
@@ -86,6 +87,7 @@ impl DatabaseTask {
             match with_timeout(Box::pin(attempt())).await {
                 Err(error) if error.is_outage() => {
                     tracing::warn!(%error, "the database is unavailable; the relay waits for it");
+                    self.table.set_health(self.index, Health::Unavailable(error.to_string()));
                     self.reconnect(&error);
                 }
                 result => return result,

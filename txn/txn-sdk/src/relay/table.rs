@@ -13,9 +13,10 @@ use crate::producer::RelayHandle;
 const DUPLICATE_ID: &str = "another database of this relay has the same id, so the rows of one or both wait: list each \
     database once, and run `txn-relay new-identity` on a shard that began as a copy";
 
-#[derive(Clone, PartialEq, Eq)]
 pub(super) enum Health {
     Opening,
+    /// It is not opened yet, because it is unreachable or no primary.
+    Unavailable(String),
     /// The last attempt to open it failed, and not because of an outage.
     OpenFailed(String),
     Failed(String),
@@ -52,7 +53,7 @@ impl DatabaseEntry {
     pub(super) fn error(&self) -> Option<&str> {
         match &self.health {
             Health::Opening => Some("the relay waits for the database or its tables"),
-            Health::OpenFailed(error) | Health::Failed(error) => Some(error.as_str()),
+            Health::Unavailable(error) | Health::OpenFailed(error) | Health::Failed(error) => Some(error.as_str()),
             Health::Usable => self.is_duplicate.then_some(DUPLICATE_ID),
         }
     }
@@ -137,6 +138,6 @@ impl DatabaseTable {
             return Some(Ok(()));
         }
         let error = entries.first().and_then(DatabaseEntry::error).unwrap_or("the relay has no database");
-        entries.iter().all(|entry| entry.health != Health::Opening).then(|| Err(error.to_owned()))
+        entries.iter().all(|entry| matches!(entry.health, Health::OpenFailed(_))).then(|| Err(error.to_owned()))
     }
 }

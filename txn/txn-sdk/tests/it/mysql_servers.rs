@@ -19,7 +19,7 @@ use serde_json::Value;
 use sqlx::MySqlPool;
 use txn_sdk::{
     Consumer, DEFAULT_GROUP, DeliveryResult, Inbox, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Msg,
-    RelayDatabaseOptions, TransactionId, Verdict, simulation,
+    RelayDatabaseOptions, TransactionId, TxnRelay, Verdict, simulation,
 };
 
 use crate::{
@@ -28,6 +28,7 @@ use crate::{
     outbox_contract::assert_commit_order,
     outbox_fixture::{OutboxFixture, TOPIC, expect_database_error, plain_insert},
     producer::sample,
+    relay::{relay_database, relay_options},
 };
 
 const OWNER: MarkerGroupAndTopic<'static> = MarkerGroupAndTopic { group: DEFAULT_GROUP, topic: TOPIC };
@@ -105,7 +106,8 @@ async fn administrator_writes_nothing_to_a_read_only_replica() {
     fixture.commit(plain_insert("plain")).await;
     let waiting = "SELECT count(*) FROM checkback_outbox";
     eventually("the row is replicated", async || equal(replica.count(waiting).await, 1)).await;
-    let wrong = fixture.relay_on(replica.open::<MySqlPool>().await, RelayDatabaseOptions::default()).await;
+    let databases = vec![relay_database(&replica.open::<MySqlPool>().await)];
+    let wrong = TxnRelay::start_all(relay_options(&fixture), databases).unwrap();
     expect_database_error(&wrong, "read-only").await;
     wrong.shutdown().await;
     tx.commit().await.unwrap();

@@ -59,11 +59,11 @@ mod on_postgres_and_mysql {
     );
 }
 
-fn relay_options(fixture: &OutboxFixture) -> RelayOptions {
+pub(crate) fn relay_options(fixture: &OutboxFixture) -> RelayOptions {
     RelayOptions { name_servers: fixture.cluster.name_servers(), ..RelayOptions::default() }
 }
 
-fn relay_database(pool: &impl TestDatabase) -> RelayDatabase {
+pub(crate) fn relay_database(pool: &impl TestDatabase) -> RelayDatabase {
     RelayDatabase::new(pool, RelayDatabaseOptions::default()).unwrap()
 }
 
