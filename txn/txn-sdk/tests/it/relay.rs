@@ -39,7 +39,14 @@ mod on_mysql {
 }
 
 mod on_postgres {
-    crate::databases::column!(postgres, sqlx::PgPool, Postgres, slow_database_gets_smaller_batches);
+    crate::databases::column!(
+        postgres,
+        sqlx::PgPool,
+        Postgres,
+        slow_database_gets_smaller_batches,
+        statement_timeout_leads_to_smaller_batches,
+        rows_flow_although_counting_them_times_out
+    );
 }
 
 mod on_postgres_and_mysql {
@@ -310,6 +317,32 @@ async fn slow_database_gets_smaller_batches<D: TestDatabase>(engine: DatabaseEng
     fixture.commit(plain_insert(&bodies.join(" "))).await;
     let _relay = fixture.relay::<D>().await;
     fixture.expect_published(&bodies).await;
+}
+
+/// The trigger raises the error of a statement timeout, so that the result does not depend on the machine's speed.
+async fn statement_timeout_leads_to_smaller_batches<D: TestDatabase>(engine: DatabaseEngine) {
+    let fixture = OutboxFixture::start(engine).await;
+    let timeout = "CREATE FUNCTION time_out() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN IF (SELECT count(*) FROM deleted) > 4 THEN RAISE query_canceled; END IF; RETURN NULL; END';
+        CREATE TRIGGER time_out AFTER DELETE ON checkback_outbox REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION time_out()";
+    fixture.database.run(timeout).await;
+    let bodies = ["plain"; 16];
+    fixture.commit(plain_insert(&bodies.join(" "))).await;
+    let _relay = fixture.relay::<D>().await;
+    fixture.expect_published(&bodies).await;
+}
+
+/// The view stands for a backlog that is too large to count within the statement timeout.
+async fn rows_flow_although_counting_them_times_out<D: TestDatabase>(engine: DatabaseEngine) {
+    let fixture = OutboxFixture::start(engine).await;
+    fixture.commit(plain_insert("plain")).await;
+    let timeout = "CREATE FUNCTION time_out() RETURNS boolean LANGUAGE plpgsql STABLE AS 'BEGIN
+            IF current_query() LIKE ''%GROUP BY%'' THEN PERFORM pg_sleep(1); RAISE query_canceled; END IF; RETURN TRUE; END';
+        ALTER TABLE checkback_outbox RENAME TO backlog;
+        CREATE VIEW checkback_outbox AS SELECT * FROM backlog WHERE time_out()";
+    fixture.database.run(timeout).await;
+    let _relay = fixture.relay::<D>().await;
+    fixture.expect_published(&["plain"]).await;
 }
 
 #[tokio::test]

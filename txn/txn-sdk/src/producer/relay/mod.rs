@@ -35,9 +35,6 @@ pub(crate) use status::RelayHandle;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A lease survives one renewal that fails.
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_DURATION.as_secs() / 3);
-/// Counting the backlogs takes at most one part in this many of the time, but is repeated after [`MAX_COUNT_PAUSE`].
-const COUNT_PAUSE_FACTOR: u32 = 50;
-const MAX_COUNT_PAUSE: Duration = Duration::from_secs(30);
 /// The rows of one pass. Each pass reads the table from its start, so many batches should share that cost.
 const MAX_LISTED_ROWS: usize = 20_000;
 /// Each unavailable destination lengthens the query of a pass. Further ones are tried in every pass.
@@ -138,6 +135,7 @@ impl OutboxRelay {
     async fn renew_repeatedly(&self) {
         let mut count = BacklogCount { backlogs: BTreeMap::new(), next_count: Instant::now() };
         loop {
+            let began = Instant::now();
             let error = match with_timeout(self.renew(&mut count)).await {
                 Ok(()) => None,
                 // Another relay writes the lease, or on SQLite the service writes anything.
@@ -147,6 +145,8 @@ impl OutboxRelay {
                         tracing::warn!(%error, "rows of the outbox wait, because the relay cannot renew its leases");
                     }
                     self.led_groups.send_replace(Vec::new());
+                    // The count of a large backlog may be what has timed out, and only a relay that leads can shorten it.
+                    count.next_count = count.next_count.max(Instant::now() + pacing::count_pause(began.elapsed()));
                     Some(Arc::new(error))
                 }
             };
@@ -168,7 +168,7 @@ impl OutboxRelay {
             return Err(DatabaseError::DatabaseChanged);
         }
         if is_count_due {
-            let pause = (began.elapsed() * COUNT_PAUSE_FACTOR).min(MAX_COUNT_PAUSE);
+            let pause = pacing::count_pause(began.elapsed());
             *count = BacklogCount { backlogs: snapshot.backlogs, next_count: began + pause };
         }
         let mut holders = snapshot.holders;
@@ -311,8 +311,9 @@ impl OutboxRelay {
             let Some(producer) = self.producers.lock().get(&rows[0].group).cloned() else { continue };
             while !rows.is_empty() {
                 let (batch, rest) = self.batch_limit.lock().split(rows);
-                let result = Box::pin(batch::publish(&self.pool, &producer, batch)).await?;
-                self.adjust_batch_limit(batch.len(), &result);
+                let result = Box::pin(batch::publish(&self.pool, &producer, batch)).await;
+                self.adjust_batch_limit(batch.len(), result.as_ref());
+                let result = result?;
                 pass.published += result.published;
                 for failure in result.failures {
                     pass.rejected += usize::from(failure.unavailable.is_none());
@@ -325,13 +326,20 @@ impl OutboxRelay {
         Ok(pass)
     }
 
-    fn adjust_batch_limit(&self, rows: usize, result: &BatchResult) {
+    fn adjust_batch_limit(&self, rows: usize, result: Result<&BatchResult, &DatabaseError>) {
         let mut limit = self.batch_limit.lock();
-        if result.is_fenced {
-            tracing::warn!(rows, "a checkback has rolled back a batch that took too long; the relay tries fewer rows");
-            *limit = BatchLimit::after_fence(rows);
-        } else if result.published > 0 {
-            *limit = limit.after_commit();
+        match result {
+            Ok(result) if result.is_fenced => {
+                tracing::warn!(
+                    rows,
+                    "a checkback has rolled back a batch that took too long; the relay tries fewer rows"
+                );
+                *limit = BatchLimit::after_timeout(rows);
+            }
+            // A statement timeout counts as an outage.
+            Err(error) if error.is_outage() => *limit = BatchLimit::after_timeout(rows),
+            Ok(result) if result.published > 0 => *limit = limit.after_commit(),
+            _ => {}
         }
     }
 

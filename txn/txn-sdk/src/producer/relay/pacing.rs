@@ -14,8 +14,11 @@ const MAX_PAUSE: Duration = Duration::from_millis(20);
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(3), Duration::from_millis(250));
 /// The shortest and the longest pause before an unavailable database or destination is tried again.
 const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// Counting the backlogs takes at most one part in this many of the time, but is repeated after [`MAX_COUNT_PAUSE`].
+const COUNT_PAUSE_FACTOR: u32 = 50;
+const MAX_COUNT_PAUSE: Duration = Duration::from_secs(30);
 
-/// The most rows of a batch. It shrinks while checkbacks roll batches back, or a slow database would never commit one.
+/// The most rows of a batch. It shrinks while batches take too long, or a slow database would never commit one.
 #[derive(Clone, Copy)]
 pub(super) struct BatchLimit(usize);
 
@@ -33,7 +36,7 @@ impl BatchLimit {
         rows.split_at(count.max(1).min(rows.len()))
     }
 
-    pub(super) fn after_fence(rows: usize) -> Self {
+    pub(super) fn after_timeout(rows: usize) -> Self {
         Self(rows.div_ceil(2))
     }
 
@@ -49,6 +52,11 @@ pub(super) fn pause(published: usize, listing_time: Duration) -> Duration {
         return Duration::ZERO;
     }
     (PAUSE_PER_ROW * published as u32).min(MAX_PAUSE).max(listing_time)
+}
+
+/// Returns the pause between two counts of the backlogs, which scan the whole table.
+pub(super) fn count_pause(counting_time: Duration) -> Duration {
+    (counting_time * COUNT_PAUSE_FACTOR).min(MAX_COUNT_PAUSE)
 }
 
 pub(super) fn poll_interval(idle_for: Duration) -> Duration {
@@ -82,8 +90,8 @@ mod tests {
     }
 
     #[test]
-    fn limit_recovers_after_a_fence() {
-        let limits = std::iter::successors(Some(BatchLimit::after_fence(1)), |limit| Some(limit.after_commit()));
+    fn limit_recovers_after_a_timeout() {
+        let limits = std::iter::successors(Some(BatchLimit::after_timeout(1)), |limit| Some(limit.after_commit()));
         assert_eq!(limits.take(40).map(|limit| limit.0).max(), Some(MAX_BATCH_ROWS));
     }
 }
