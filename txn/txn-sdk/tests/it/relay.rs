@@ -306,7 +306,7 @@ async fn rows_flow_while_checkbacks_queue_for_a_connection<D: TestDatabase>(engi
     assert!(unknown() < before + 200, "the row has waited for the checkbacks");
 }
 
-/// A full batch takes longer than the 5 s after which a checkback rolls it back.
+/// A batch of all these rows takes longer than the 5 s after which a checkback rolls it back.
 async fn slow_database_gets_smaller_batches<D: TestDatabase>(engine: DatabaseEngine) {
     let fixture = OutboxFixture::start(engine).await;
     let slow_delete =

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::tables::outbox::ListedRow;
 
-const MAX_BATCH_ROWS: usize = 256;
+/// The relay commits one batch at a time. With half this size, it falls behind 64 writers on a busy machine.
+const MAX_BATCH_ROWS: usize = 512;
 /// The bodies of a batch take at most this much, unless it has only one row.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Each row of a pass adds this much to the pause after it, up to [`MAX_PAUSE`]. So under load more rows share a commit.
@@ -77,7 +78,7 @@ mod tests {
         for (sizes, expected) in [
             (vec![], 0),
             (vec![1; 3], 3),
-            (vec![1; 300], 256),
+            (vec![1; 600], 512),
             (vec![1 << 20; 9], 4),
             (vec![3 << 20, 2 << 20, 1], 1),
             (vec![5 << 20, 1], 1),
@@ -92,6 +93,6 @@ mod tests {
     #[test]
     fn limit_recovers_after_a_timeout() {
         let limits = std::iter::successors(Some(BatchLimit::after_timeout(1)), |limit| Some(limit.after_commit()));
-        assert_eq!(limits.take(40).map(|limit| limit.0).max(), Some(MAX_BATCH_ROWS));
+        assert_eq!(limits.take(50).map(|limit| limit.0).max(), Some(MAX_BATCH_ROWS));
     }
 }
