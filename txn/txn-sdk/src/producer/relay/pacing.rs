@@ -91,8 +91,8 @@ mod tests {
     }
 
     #[test]
-    fn limit_recovers_after_a_timeout() {
+    fn limit_recovers_from_one_row_in_40_commits() {
         let limits = std::iter::successors(Some(BatchLimit::after_timeout(1)), |limit| Some(limit.after_commit()));
-        assert_eq!(limits.take(50).map(|limit| limit.0).max(), Some(MAX_BATCH_ROWS));
+        assert_eq!(limits.take(41).position(|limit| limit.0 == MAX_BATCH_ROWS), Some(40));
     }
 }
