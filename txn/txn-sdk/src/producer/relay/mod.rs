@@ -135,8 +135,7 @@ impl OutboxRelay {
     async fn renew_repeatedly(&self) {
         let mut count = BacklogCount { backlogs: BTreeMap::new(), next_count: Instant::now() };
         loop {
-            let began = Instant::now();
-            let error = match with_timeout(self.renew(&mut count)).await {
+            let error = match self.renew(&mut count).await {
                 Ok(()) => None,
                 // Another relay writes the lease, or on SQLite the service writes anything.
                 Err(error) if error.is_lock_timeout() || error.is_conflict() => None,
@@ -145,8 +144,6 @@ impl OutboxRelay {
                         tracing::warn!(%error, "rows of the outbox wait, because the relay cannot renew its leases");
                     }
                     self.led_groups.send_replace(Vec::new());
-                    // The count of a large backlog may be what has timed out, and only a relay that leads can shorten it.
-                    count.next_count = count.next_count.max(Instant::now() + pacing::count_pause(began.elapsed()));
                     Some(Arc::new(error))
                 }
             };
@@ -159,7 +156,12 @@ impl OutboxRelay {
     async fn renew(&self, count: &mut BacklogCount) -> Result<(), DatabaseError> {
         let began = Instant::now();
         let is_count_due = began >= count.next_count;
-        let snapshot = lease::select_snapshot(&self.pool, is_count_due).await?;
+        let snapshot = with_timeout(lease::select_snapshot(&self.pool, is_count_due)).await;
+        // A count that has timed out waits too, because only a relay that leads can shorten a large backlog.
+        if is_count_due {
+            count.next_count = Instant::now() + pacing::count_pause(began.elapsed());
+        }
+        let snapshot = snapshot?;
         if !snapshot.is_primary {
             self.pool.discard_connections(&DatabaseError::ReadOnly);
             return Err(DatabaseError::ReadOnly);
@@ -168,8 +170,7 @@ impl OutboxRelay {
             return Err(DatabaseError::DatabaseChanged);
         }
         if is_count_due {
-            let pause = pacing::count_pause(began.elapsed());
-            *count = BacklogCount { backlogs: snapshot.backlogs, next_count: began + pause };
+            count.backlogs = snapshot.backlogs;
         }
         let mut holders = snapshot.holders;
         // The write below may wait for a lock, and the metrics must show that no relay leads meanwhile.
@@ -177,9 +178,7 @@ impl OutboxRelay {
         let mut groups = self.reachable_groups();
         groups.retain(|group| holders.get(group).is_none_or(|holder| holder == self.holder.as_bytes()));
         if !groups.is_empty() {
-            let mut tx = self.pool.begin_for_relay().await?;
-            holders = lease::acquire(&mut tx, &groups, self.holder).await?;
-            tx.commit().await?;
+            holders = with_timeout(self.acquire_leases(&groups)).await?;
             self.update_backlogs(&count.backlogs, &holders);
             groups.retain(|group| holders.get(group).is_some_and(|holder| holder == self.holder.as_bytes()));
         }
@@ -191,6 +190,13 @@ impl OutboxRelay {
         }
         self.led_groups.send_replace(groups);
         Ok(())
+    }
+
+    async fn acquire_leases(&self, groups: &[String]) -> Result<LeaseHolders, DatabaseError> {
+        let mut tx = self.pool.begin_for_relay().await?;
+        let holders = lease::acquire(&mut tx, groups, self.holder).await?;
+        tx.commit().await?;
+        Ok(holders)
     }
 
     fn update_backlogs(&self, counted: &BTreeMap<String, OutboxBacklog>, holders: &LeaseHolders) {
