@@ -211,10 +211,10 @@ async fn broker_that_is_down_holds_back_only_its_order_keys<D: TestDatabase>(eng
 
     fixture.cluster.stop_broker().await.unwrap();
     fixture.commit_ordered("a", "a2 a3").await;
+    eventually("the row has its reason", async || equal(fixture.database.count(FAILED_TOPICS).await, 1)).await;
     fixture.commit_ordered("b", "b1 b2").await;
     fixture.commit(plain_insert("plain")).await;
     fixture.expect_published_while_rows_wait(&["b1", "b2", "plain"], 2).await;
-    eventually("the row has its reason", async || equal(fixture.database.count(FAILED_TOPICS).await, 1)).await;
 
     fixture.cluster.restart().await.unwrap();
     fixture.expect_published(&["a1", "a2", "a3", "b1", "b2", "plain"]).await;
