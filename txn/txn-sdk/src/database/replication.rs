@@ -32,7 +32,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest and the longest interval between two queries while a standby catches up. The interval doubles each time.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(200));
 
-/// A primary cannot become a standby without a restart, so its start time identifies it.
+/// A primary cannot become a standby without a restart, so its start time identifies it. `status` has the same expression.
 pub(crate) const POSTGRES_EPOCH: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
 
 /// Identifies a primary with synchronous standbys. Positions in its log are comparable only within an epoch.
@@ -212,38 +212,17 @@ pub(crate) async fn require_primary(tx: &mut SqlTransaction) -> Result<String, D
     primary_name(tx, &primary)
 }
 
-/// Selects no row on a primary without synchronous standbys.
+/// Returns the statement `status`, which the inboxes of all languages share. It selects no row on a primary without synchronous
+/// standbys.
 fn select_status(engine: Engine) -> Option<String> {
-    match engine {
-        Engine::Sqlite => None,
-        // Semi-synchronous replication shows no positions. While it is on, the replica has acknowledged every commit that the
-        // server has not counted in `no_tx`. So that count is part of the epoch. Each server runs only its own kind of comment.
-        Engine::MySql => Some(format!(
-            "SELECT CAST({MYSQL_IS_WRITABLE} AS SIGNED) AS is_primary,
-                CAST(CRC32(CONCAT_WS(' ', @@server_id, unacknowledged)) AS SIGNED) AS epoch, CAST(0 AS SIGNED) AS written,
-                CASE WHEN is_on AND has_replicas THEN CAST(0 AS SIGNED) END AS replicated
-            FROM (
-                SELECT MAX(CASE WHEN variable_name LIKE '%no_tx' THEN variable_value END) AS unacknowledged,
-                    MAX(variable_name LIKE '%status' AND variable_value = 'ON') AS is_on,
-                    MAX(variable_name LIKE '%clients' AND variable_value <> '0') AS has_replicas
-                FROM /*M! information_schema.global_status */ /*!50700 performance_schema.global_status */
-                WHERE variable_name LIKE 'rpl_semi_sync_master%' OR variable_name LIKE 'rpl_semi_sync_source%') AS semi_sync
-            WHERE NOT {MYSQL_IS_WRITABLE} OR EXISTS (
-                SELECT * FROM /*M! information_schema.global_variables */ /*!50700 performance_schema.global_variables */
-                WHERE variable_name IN ('rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled') AND variable_value = 'ON')"
-        )),
-        // `synchronous_standby_names` is `[FIRST | ANY] n (names)`, or only names, which means n = 1.
-        Engine::Postgres => Some(format!(
-            "SELECT (NOT is_standby)::int::bigint AS is_primary, {POSTGRES_EPOCH} AS epoch,
-                CASE WHEN NOT is_standby THEN (pg_current_wal_flush_lsn() - '0/0')::bigint END AS written,
-                (SELECT (flush_lsn - '0/0')::bigint FROM pg_stat_replication
-                 WHERE sync_state IN ('sync', 'quorum') AND flush_lsn IS NOT NULL
-                 ORDER BY flush_lsn DESC LIMIT 1
-                 OFFSET coalesce(substring(names FROM '^[[:alpha:][:space:]]*([0-9]+)[[:space:]]*[(]')::int, 1) - 1) AS replicated
-            FROM current_setting('synchronous_standby_names') AS names, pg_is_in_recovery() AS is_standby
-            WHERE is_standby OR names <> ''"
-        )),
-    }
+    let file = match engine {
+        Engine::Sqlite => return None,
+        Engine::MySql => include_str!("../../statements/mysql.sql"),
+        Engine::Postgres => include_str!("../../statements/postgres.sql"),
+    };
+    let section = file.split("-- name: ").find_map(|section| section.strip_prefix("status\n"));
+    let lines = section.expect("each file has this statement").lines().filter(|line| !line.starts_with("--"));
+    Some(Vec::from_iter(lines).join("\n"))
 }
 
 async fn read_status(tx: &mut SqlTransaction) -> Result<Option<StandbyStatus>, DatabaseError> {
