@@ -1,0 +1,48 @@
+-- The inbox's statements on PostgreSQL. docs/reference/sql-contract.md says when each one runs.
+-- `$name` is a parameter. A part in braces is repeated for each message, with commas between.
+-- Without NO LOAD BALANCE, Pgpool-II may send a query to a standby that lags.
+
+-- name: durable
+/*NO LOAD BALANCE*/ SELECT 1 WHERE current_setting('fsync') = 'on'
+
+-- name: status
+-- Selects no row on a primary without synchronous standbys. A primary cannot become a standby without a restart, so its start
+-- time identifies it. synchronous_standby_names is `[FIRST | ANY] n (names)`, or only names, which means n = 1.
+/*NO LOAD BALANCE*/ SELECT (NOT is_standby)::int::bigint AS is_primary,
+    (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint AS epoch,
+    CASE WHEN NOT is_standby THEN (pg_current_wal_flush_lsn() - '0/0')::bigint END AS written,
+    (SELECT (flush_lsn - '0/0')::bigint FROM pg_stat_replication
+     WHERE sync_state IN ('sync', 'quorum') AND flush_lsn IS NOT NULL
+     ORDER BY flush_lsn DESC LIMIT 1
+     OFFSET coalesce(substring(names FROM '^[[:alpha:][:space:]]*([0-9]+)[[:space:]]*[(]')::int, 1) - 1) AS replicated
+FROM current_setting('synchronous_standby_names') AS names, pg_is_in_recovery() AS is_standby
+WHERE is_standby OR names <> ''
+
+-- name: begin
+-- The settings end with the transaction. A timeout that is shorter already stays.
+/*NO LOAD BALANCE*/ SELECT set_config(name, least(nullif(extract(epoch FROM current_setting(name)::interval) * 1000, 0),
+        CAST($timeout_ms AS bigint))::bigint::text, true),
+    set_config('synchronous_commit',
+        CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)
+FROM (VALUES ('statement_timeout'), ('idle_in_transaction_session_timeout')) AS timeouts (name)
+
+-- name: insert
+INSERT INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
+VALUES {($subscription_id, $now_ms, $born_ms, $row_key, $message_id)} ON CONFLICT (row_key) DO NOTHING
+
+-- name: retain
+UPDATE checkback_inbox SET born_ms = $born_ms WHERE row_key = $row_key AND born_ms < $born_ms
+
+-- name: horizon
+/*NO LOAD BALANCE*/ SELECT horizon_ms FROM checkback_inbox_horizon
+WHERE subscription_id = $subscription_id AND horizon_ms > $born_ms AND allow_until_ms <= $now_ms
+
+-- name: guard
+-- A commit runs the query of each open cursor WITH HOLD. This query fails, so the commit rolls back.
+DECLARE checkback_handler CURSOR WITH HOLD FOR SELECT concat('checkback: a handler must not commit')::integer
+
+-- name: release
+CLOSE checkback_handler
+
+-- name: select
+/*NO LOAD BALANCE*/ SELECT row_key FROM checkback_inbox WHERE row_key IN ({$row_key})

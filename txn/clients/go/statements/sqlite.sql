@@ -1,0 +1,23 @@
+-- The inbox's statements on SQLite, which has no replicas and no timeouts. docs/reference/sql-contract.md says when each one runs.
+-- `$name` is a parameter. A part in braces is repeated for each message, with commas between.
+
+-- name: durable
+SELECT 1 FROM pragma_synchronous WHERE synchronous >= 2
+
+-- name: insert
+-- The server cannot forbid a handler's commit. So born_ms is negative until `release`, and such a row proves no effect.
+INSERT INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
+VALUES {($subscription_id, $now_ms, 0 - $born_ms, $row_key, $message_id)} ON CONFLICT (row_key) DO NOTHING
+
+-- name: retain
+UPDATE checkback_inbox SET born_ms = $born_ms WHERE row_key = $row_key AND born_ms BETWEEN 0 AND $born_ms
+
+-- name: horizon
+SELECT horizon_ms FROM checkback_inbox_horizon
+WHERE subscription_id = $subscription_id AND horizon_ms > $born_ms AND allow_until_ms <= $now_ms
+
+-- name: release
+UPDATE checkback_inbox SET born_ms = -born_ms WHERE born_ms < 0 AND row_key IN ({$row_key})
+
+-- name: select
+SELECT row_key FROM checkback_inbox WHERE born_ms >= 0 AND row_key IN ({$row_key})
