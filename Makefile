@@ -245,7 +245,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	$(clippy)
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := lint test $(addprefix test-,integration lints portable clients grpc-clients names languages apache tier monitoring images packages pages console databases shop soaks ledger scaling proof mutants) \
+PARTS := lint test $(addprefix test-,integration lints portable clients grpc-clients names languages python-releases apache tier monitoring images packages pages console databases shop soaks ledger scaling proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -512,7 +512,7 @@ bench-peak: postgres mariadb mysql ## The inbox, its expiry, a group's rate and 
 	exit $$status
 
 .PHONY: bench-languages
-bench-languages: apache postgres $(bench_spring_jar) target/contract-python/venv/installed ## A Python service, a Spring service and the relay, with their goals; ARGS="--only spring --no-apache"; OTHER=/directory has an older build
+bench-languages: apache postgres $(bench_spring_jar) contract-drivers ## A Python service, a Spring service, the relay and the consumers of all libraries, with their goals; ARGS="--only spring --no-apache"; OTHER=/directory has an older build
 	@$(laboratory_with_relay) languages --dir target $(if $(OTHER),--other $(OTHER)) $(ARGS)
 
 .PHONY: clients

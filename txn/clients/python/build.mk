@@ -18,7 +18,7 @@ $(python_output)/venv/installed $(python_output)/lint/installed:
 $(python_output)/driver: $(python_driver)/driver.py $(python_output)/venv/installed
 $(python_output)/example: $(python_library)/example/loyalty.py $(python_output)/venv/installed
 $(python_output)/driver $(python_output)/example:
-	printf '#!/bin/sh\nexec env %s "%s" "%s" "$$@"\n' '$(python_environment)' \
+	printf '#!/bin/sh\nexec env %s "$${DRIVER_PYTHON:-%s}" "%s" "$$@"\n' '$(python_environment)' \
 		'$(abspath $(python_output))/venv/bin/python' '$(abspath $(filter %.py,$^))' >$@
 	chmod +x $@
 
@@ -47,3 +47,25 @@ test-library-python: $(python_output)/venv/installed dist-library-python
 	@# The tests import the wheel, so that they notice a file that it lacks.
 	$(python_environment) PYTHONPATH="$$(echo target/libraries/python/*.whl)" \
 		$(python_output)/venv/bin/python -m unittest discover --start-directory $(python_library)/tests
+
+# The oldest releases that the how-to page names, and the newest ones. All other packages keep the driver's pins.
+python_oldest := 3.10 Django==5.2 SQLAlchemy==2.0.43 psycopg[binary,pool]==3.2.1 pydantic==2.7.0
+python_newest := 3.13 Django==6.1.4 SQLAlchemy==2.1.10 psycopg[binary,pool]==3.3.11 pydantic==2.14.4
+
+$(python_output)/release-%/installed: $(python_driver)/requirements.txt $(python_library)/build.mk
+	@command -v micromamba >/dev/null || { echo "this needs micromamba, to install Python from conda-forge: https://mamba.readthedocs.io"; exit 1; }
+	rm -rf $(@D)
+	micromamba create --yes --quiet --prefix $(abspath $(@D)) --override-channels --channel conda-forge python=$(firstword $(python_$*)) pip
+	set -f; $(@D)/bin/python -m pip install --quiet --no-compile $(wordlist 2,9,$(python_$*)) \
+		$$(grep -o '^[a-z][^ ]*' $< | grep -Ev '^(django|sqlalchemy|psycopg|pydantic)')
+	@touch $@
+
+.PHONY: test-python-releases
+test-python-releases: test-python-release-oldest test-python-release-newest ## Python's cases of test-languages on the oldest and the newest Python and frameworks; needs micromamba
+
+test-python-release-%: $(python_output)/release-%/installed databases pgpool nginx $(python_output)/driver $(python_output)/example test-build
+	$(python_environment) $(<D)/bin/python -m unittest discover --start-directory $(python_library)/tests
+	$(call run_part,$(call filterset,txn-relay/languages::.*(python|django|alembic)),DRIVER_PYTHON="$(abspath $(<D))/bin/python",$(with_slow_tests))
+
+test-python-release-%: with_faults := $(with_slow_tests)
+.PRECIOUS: $(python_output)/release-%/installed

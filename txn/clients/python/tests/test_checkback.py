@@ -1,6 +1,7 @@
 """Tests that need no server. The relay's tests run the package with PostgreSQL, MySQL and a broker."""
 
 import asyncio
+import concurrent.futures
 import socket
 import ssl
 import subprocess
@@ -8,12 +9,15 @@ import sys
 import tempfile
 import unittest
 import uuid
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from opentelemetry import context, propagate
+from pydantic import BaseModel, Field
 from sqlalchemy import create_engine, event, inspect
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.horizontal_shard import ShardedSession
@@ -31,11 +35,28 @@ from checkback import (
     Publisher,
     SetupError,
 )
-from checkback._inbox import inbox_row
+from checkback._database import Call
+from checkback._inbox_row import inbox_row
 from checkback._sql import migration
+from checkback._worker import Worker
 from checkback.testing import OutboxMessage, published
 
 TRACE_PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+
+
+@dataclass
+class Item:
+    price: Decimal
+
+
+@dataclass
+class Order:
+    items: list[Item]
+    paid: date
+
+
+class Refund(BaseModel):
+    order_id: int = Field(alias="orderId")
 
 
 class PublishTest(unittest.TestCase):
@@ -120,6 +141,15 @@ class PublishTest(unittest.TestCase):
         ]:
             self.assertEqual(self.round_trip(body).body, encoded)
 
+    def test_typed_body_is_json_in_both_directions(self):
+        for body, encoded in [
+            (Order([Item(Decimal("19.90"))], date(2026, 1, 2)), b'{"items":[{"price":"19.90"}],"paid":"2026-01-02"}'),
+            (Refund(orderId=7), b'{"orderId":7}'),
+        ]:
+            self.assertEqual(self.round_trip(body).body, encoded)
+            self.assertEqual(Message("01AB", "PAID", encoded).decode(type(body)), body)
+            self.assertRaises(ValueError, Message("01AB", "PAID", b"{}").decode, type(body))
+
     def test_invalid_message_is_rejected(self):
         for arguments, error, cause in [
             ({"topic": "no topic"}, IntegrityError, "topic_is_valid"),
@@ -167,9 +197,21 @@ class PublishTest(unittest.TestCase):
         self.assertIn("checkback_outbox", tables)
         self.assertEqual([name for name in tables if checkback.alembic.include_name(name, "table", {})], [])
 
-    def test_inbox_rejects_sqlite(self):
-        with self.assertRaisesRegex(SetupError, "SQLite"):
-            Inbox(self.engine.begin, "points").handle(Message("01AB", "ORDER_PAID", b"{}"), print)
+    def test_inbox_skips_a_duplicate(self):
+        inbox = Inbox(self.engine.begin, "points")
+        message = Message("01AB", "ORDER_PAID", b"{}")
+        results = [inbox.handle(message, lambda connection, _: self.publish(connection)) for _ in range(2)]
+        self.assertEqual((results, self.committed_bodies()), ([True, False], [b"{}"]))
+
+    def test_inbox_notices_a_rollback_that_raises_nothing(self):
+        @contextmanager
+        def begin_without_commit():
+            with self.engine.connect() as connection:
+                yield connection
+
+        inbox = Inbox(begin_without_commit, "points")
+        with self.assertRaisesRegex(CheckbackError, "did not commit"):
+            inbox.handle(Message("01AB", "ORDER_PAID", b"{}"), lambda *_: None)
 
 
 class BrokerTest(unittest.TestCase):
@@ -199,6 +241,18 @@ class BrokerTest(unittest.TestCase):
             self.assertRegex(logs.output[0], f":1: ConnectionRefused.*; {address}: Timeout[^;]*$")
 
 
+class WorkerTest(unittest.IsolatedAsyncioTestCase):
+    async def test_no_exception_of_a_handler_ends_the_consumer(self):
+        for error in (SystemExit(), asyncio.CancelledError(), concurrent.futures.CancelledError()):
+
+            async def fail(_, error=error):
+                raise error
+
+            for loop in (None, asyncio.get_running_loop()):
+                with closing(Worker(loop, set())) as worker, self.assertRaisesRegex(Exception, ""):
+                    await worker.run(Call(), fail)
+
+
 class ProcessTest(unittest.TestCase):
     def run_program(self, program):
         return subprocess.check_output([sys.executable, "-c", program], text=True)
@@ -212,7 +266,8 @@ before = state()
 import checkback
 publisher = checkback.Publisher("orders")
 assert state() == before
-assert not {"django", "google.protobuf", "grpc", "grpclib", "psycopg", "rocketmq", "sqlalchemy"} & set(sys.modules)
+heavy = {"django", "google.protobuf", "grpc", "grpclib", "psycopg", "pydantic", "rocketmq", "sqlalchemy"}
+assert not heavy & set(sys.modules)
 """)
 
     def test_django_publishes_under_gevent_without_grpc_or_opentelemetry(self):
@@ -295,7 +350,7 @@ class FormatTest(unittest.TestCase):
         ]:
             message = Message("01AB", "PAID", b"{}", properties={"CHECKBACK_DELAY_MS": delay}, born_ms=born_ms)
             row = inbox_row("points", message, None)
-            self.assertEqual(row["born_ms"], expected or row["created_ms"])
+            self.assertEqual(row["born_ms"], expected or row["now_ms"])
 
     def test_identity_over_1024_bytes_is_rejected(self):
         inbox_row("points", Message("0" * 1015, "PAID", b"{}"), None)

@@ -3,7 +3,7 @@
 from ._broker import Broker
 from ._consumer import AsyncConsumer, Consumer
 from ._errors import CheckbackError, DatabaseUnavailableError, NoTransactionError, SetupError, TooOldError
-from ._inbox import AsyncInbox, Inbox
+from ._inbox import AsyncInbox, BatchHandler, Inbox
 from ._message import Message
 from ._publisher import AsyncPublisher, Publisher
 
@@ -11,6 +11,7 @@ __all__ = [
     "AsyncConsumer",
     "AsyncInbox",
     "AsyncPublisher",
+    "BatchHandler",
     "Broker",
     "CheckbackError",
     "Consumer",

@@ -2,16 +2,9 @@
 
 import sys
 from contextlib import nullcontext
-from importlib import import_module
 from typing import Any
 
 from ._sql import Transaction
-
-
-def install_inbox_listeners() -> None:
-    """Call it before handlers run, because SQLAlchemy cannot add a listener while another thread fires its event."""
-    if "sqlalchemy" in sys.modules and not sys.modules["sqlalchemy"].__version__.startswith("1."):
-        import_module("._sqlalchemy_guard", __package__)
 
 
 def current_transaction(connection: object, is_async: bool) -> Transaction:

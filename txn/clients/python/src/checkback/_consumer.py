@@ -2,18 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import copy_context
 
 from ._broker import Broker
-from ._coroutines import T, run_sync
-from ._inbox import AsyncInbox, ConnectionT, Inbox
+from ._inbox import AsyncInbox, BatchHandler, ConnectionT, Inbox
 from ._message import Message
-from ._subscription import InboxCalls, Subscription
+from ._subscription import Subscription
 
 
 class Consumer:
-    """Consumes as the inbox's group in background threads, with one handler for each topic.
+    """Consumes as the inbox's group in background threads, with a handler or `BatchHandler` for each topic.
 
     It starts at once, and raises CheckbackError if the broker rejects it. If the broker is unreachable, it connects
     in the background. A new group starts at the oldest message. At most `concurrency` handlers run at once.
@@ -26,7 +23,7 @@ class Consumer:
     def __init__(
         self,
         inbox: Inbox[ConnectionT],
-        handlers: Mapping[str, Callable[[ConnectionT, Message], object]],
+        handlers: Mapping[str, Callable[[ConnectionT, Message], object] | BatchHandler[ConnectionT, object]],
         *,
         broker: Broker | None = None,
         concurrency: int = 4,
@@ -35,18 +32,9 @@ class Consumer:
     ) -> None:
         if not isinstance(inbox, Inbox):
             raise TypeError("Consumer needs an Inbox: use AsyncConsumer for an AsyncInbox")
-        self._subscription = Subscription(
-            broker or Broker(), inbox.group, list(handlers), concurrency, ordered, invisible_s
-        )
-        self._threads = ThreadPoolExecutor(concurrency, "checkback-handler")
-        self._lookup_threads = ThreadPoolExecutor(concurrency, "checkback-lookup")
-        calls = InboxCalls(
-            handle=lambda message: _submit(self._threads, lambda: inbox.handle(message, handlers[message.topic])),
-            probe=lambda message: _submit(self._threads, lambda: run_sync(inbox._probe(message))),
-            look_up=lambda *arguments: _submit(self._lookup_threads, lambda: run_sync(inbox._look_up(*arguments))),
-        )
+        self._subscription = Subscription(broker or Broker(), inbox, handlers, concurrency, ordered, invisible_s)
         try:
-            self._subscription.start(calls).result()
+            self._subscription.start(None).result()
         except BaseException:
             self.close()
             raise
@@ -62,8 +50,6 @@ class Consumer:
         Open receives take up to two seconds to end. Their messages return to the broker, and use no attempt.
         """
         self._subscription.close(timeout_s)
-        self._threads.shutdown(wait=False)
-        self._lookup_threads.shutdown(wait=False)
 
     def __enter__(self) -> "Consumer":
         return self
@@ -78,7 +64,9 @@ class AsyncConsumer:
     def __init__(
         self,
         inbox: AsyncInbox[ConnectionT],
-        handlers: Mapping[str, Callable[[ConnectionT, Message], Awaitable[object]]],
+        handlers: Mapping[
+            str, Callable[[ConnectionT, Message], Awaitable[object]] | BatchHandler[ConnectionT, Awaitable[object]]
+        ],
         *,
         broker: Broker | None = None,
         concurrency: int = 4,
@@ -87,26 +75,11 @@ class AsyncConsumer:
     ) -> None:
         if not isinstance(inbox, AsyncInbox):
             raise TypeError("AsyncConsumer needs an AsyncInbox: use Consumer for an Inbox")
-        self._subscription = Subscription(
-            broker or Broker(), inbox.group, list(handlers), concurrency, ordered, invisible_s
-        )
-
-        async def handle(message: Message) -> bool:
-            return await inbox.handle(message, handlers[message.topic])
-
-        self._handle = handle
-        self._inbox = inbox
+        self._subscription = Subscription(broker or Broker(), inbox, handlers, concurrency, ordered, invisible_s)
 
     async def start(self) -> None:
         """Raises CheckbackError if the broker rejects the consumer, but not if it is unreachable."""
-        loop = asyncio.get_running_loop()
-        started = self._subscription.start(
-            InboxCalls(
-                handle=lambda message: asyncio.run_coroutine_threadsafe(self._handle(message), loop),
-                probe=lambda message: asyncio.run_coroutine_threadsafe(self._inbox._probe(message), loop),
-                look_up=lambda *arguments: asyncio.run_coroutine_threadsafe(self._inbox._look_up(*arguments), loop),
-            )
-        )
+        started = self._subscription.start(asyncio.get_running_loop())
         try:
             await asyncio.wrap_future(started)
         except BaseException:
@@ -128,7 +101,3 @@ class AsyncConsumer:
 
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
-
-
-def _submit(threads: ThreadPoolExecutor, function: Callable[[], T]) -> Future[T]:
-    return threads.submit(copy_context().run, function)

@@ -1,141 +1,232 @@
-"""Runs an inbox's transactions in one database under the watchdog, and cleans up after a silent connection."""
+"""The inbox's algorithm in one database: check, commit and confirm. See docs/reference/sql-contract.md."""
 
-import secrets
-from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    AsyncExitStack,
-    asynccontextmanager,
-    contextmanager,
-    suppress,
-)
+import asyncio
+import math
+import random
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from inspect import isawaitable
+from typing import Any, NamedTuple
 
 from . import _sql
 from ._connection import current_transaction, transaction_block
-from ._errors import CheckbackError, DatabaseUnavailableError, SetupError
-from ._watchdog import Watch, current_watch
+from ._errors import CheckbackError, DatabaseUnavailableError, SetupError, TooOldError
+from ._sql import Parameters
 
-_LABEL_PREFIX = f"checkback.{secrets.token_hex(8)}."
-# An outage abandons at most one session for each running handler.
-_MAX_ABANDONED_SESSIONS = 256
-_NO_ROW: _sql.Parameters = {"row_key": b"", "born_ms": 0}
+# The time for the inbox's own statements before a handler, and for those after it.
+_STEP_TIMEOUT_S = 10
+_CHECK_INTERVAL_S = 10
+# Cleanup cannot have deleted the inbox row of a message that is younger than this, so the horizon is not queried.
+_RECENT_MS = 3_600_000
+# A deadlock or a serialization failure is no fault of the message. Random pauses separate the rivals.
+_CONFLICT_PAUSES_S = [min(0.005 * 2**retry, 0.5) for retry in range(20)]
+# A connected standby has about five seconds to catch up.
+_STANDBY_PAUSES_S = [min(0.001 * 2**poll, 0.2) for poll in range(32)]
+_ENDED_EARLY = "the transaction has ended early (a handler must not commit, roll back or swallow an SQL error)"
+_NO_STANDBY = (
+    "no synchronous standby has confirmed the commit: start the standby, "
+    "and on PostgreSQL grant pg_read_all_stats to this role"
+)
+
+
+class DuplicateInBatchError(CheckbackError):
+    """No portable statement says which rows an insert has skipped, so the batch must be split."""
+
+
+@dataclass(eq=False)
+class Call:
+    """One call of a `Database`. A consumer abandons it once it has expired, and then it does not commit."""
+
+    expires_at: float = field(default_factory=lambda: time.monotonic() + _STEP_TIMEOUT_S)
+    is_inserting: bool = False
+    has_run_handler: bool = False
+    is_abandoned: bool = False
+    has_ended: bool = False
+
+
+class Commit(NamedTuple):
+    """An unconfirmed commit. `epoch` is that of the server before it, or None without synchronous standbys."""
+
+    is_new: bool
+    epoch: int | None
+
+
+class _Status(NamedTuple):
+    epoch: int | None = None
+    written: int = 0
+    replicated: int = 0
 
 
 @dataclass
-class OpenTransaction:
+class _Transaction:
     connection: Any
     sql: _sql.Transaction
     dialect: _sql.Dialect
-    watch: Watch
-    label: str | None = None
-    has_run_handler: bool = False
 
-    async def read_label(self) -> str | None:
-        row = await self.sql.select(_sql.LABEL_SESSION[self.dialect], {"prefix": _LABEL_PREFIX})
-        return row[0] if row else None
+    async def write(self, name: str, *rows: Parameters) -> int:
+        return await self.sql.write(*self._bind(name, rows))
 
-    @contextmanager
-    def running_handler(self, timeout_s: float | None) -> Iterator[None]:
-        watch = self.watch
-        self.has_run_handler = True
-        watch.limit(timeout_s, CheckbackError(f"the handler ran for longer than timeout_s ({timeout_s} s)"))
-        watch.is_waiting = self.sql.is_waiting
-        watch.label = self.label
-        # The watchdog must not attach to other connections that the handler opens.
-        token = current_watch.set(None)
-        try:
-            with self.sql.forbid_commit():
-                yield
-        finally:
-            current_watch.reset(token)
-            watch.abort_if_overdue()
-            # The commit has no time limit, because it may include an ORM's slow statements.
-            watch.limit(None)
-        if watch.abort_cause:
-            raise watch.abort_cause
+    async def select(self, name: str, *rows: Parameters) -> Sequence[Sequence[Any]]:
+        return await self.sql.select(*self._bind(name, rows))
+
+    async def status(self) -> _Status:
+        """Fails unless the server is a primary whose synchronous standbys are connected."""
+        rows = await self.select("status") if self.dialect != "sqlite" else []
+        if not rows:
+            return _Status()
+        is_primary, epoch, written, replicated = rows[0]
+        if not is_primary or replicated is None:
+            raise DatabaseUnavailableError(_NO_STANDBY if is_primary else "the server is read-only")
+        return _Status(epoch, written, replicated)
+
+    def _bind(self, name: str, rows: Sequence[Parameters]) -> tuple[str, Parameters]:
+        statement = _sql.inbox_statements(self.dialect)[name]
+        if "{" not in statement:
+            return statement, rows[0] if "$" in statement else {}
+        parameters = {f"{key}_{index}": value for index, row in enumerate(rows) for key, value in row.items()}
+        return _sql.repeat(statement, len(rows)), parameters
 
 
-@dataclass
+@dataclass(eq=False)
 class Database:
     begin: Callable[[], Any]
     isolation: _sql.Isolation | None
-    timeout_s: float | None
+    timeout_s: float
     is_async: bool
-    is_shard: bool
-    _abandoned_labels: deque[str] = field(default_factory=lambda: deque(maxlen=_MAX_ABANDONED_SESSIONS))
+    _epoch: int | None = None
+    _checked_at: float = -math.inf
+
+    def forget_check(self) -> None:
+        self._checked_at = -math.inf
+
+    async def check(self, call: Call) -> None:
+        """Fails unless a commit would be durable, on a primary, and confirmed by its standbys."""
+        async with self._transaction(call) as transaction:
+            # This matches no row, but needs the table and a writable server.
+            await transaction.write("retain", {"row_key": b"", "born_ms": 0})
+            if not await transaction.select("durable"):
+                raise SetupError("the database could lose commits in a power cut: see docs/reference/guarantees.md")
+            self._epoch = (await transaction.status()).epoch
+        self._checked_at = time.monotonic()
+
+    async def commit(self, call: Call, rows: Sequence[Parameters], handler: Callable[[Any], object]) -> Commit:
+        """Inserts the rows and runs the handler in one transaction. Nothing may be acknowledged before `confirm`."""
+        if time.monotonic() - self._checked_at > _CHECK_INTERVAL_S:
+            await self.check(call)
+        epoch = self._epoch
+        for pause_s in _CONFLICT_PAUSES_S:
+            try:
+                return Commit(await self.commit_once(call, rows, handler), epoch)
+            except Exception as error:
+                if not _sql.is_conflict(error) or call.is_abandoned:
+                    raise
+            await self._sleep(random.uniform(0, pause_s))
+        return Commit(await self.commit_once(call, rows, handler), epoch)
+
+    async def commit_once(self, call: Call, rows: Sequence[Parameters], handler: Callable[[Any], object]) -> bool:
+        """Returns False for a duplicate."""
+        call.has_run_handler = False
+        call.expires_at = time.monotonic() + _STEP_TIMEOUT_S
+        async with self._transaction(call) as transaction:
+            await self._begin(transaction)
+            call.is_inserting = True
+            inserted = await transaction.write("insert", *rows)
+            call.is_inserting = False
+            if inserted < 0:
+                raise SetupError("the connection reports no row counts: the inbox cannot run in a pipeline")
+            if inserted == len(rows):
+                await _require_remembered(transaction, rows)
+                await self._run_handler(call, transaction, rows, handler)
+            elif len(rows) == 1:
+                await transaction.write("retain", *rows)
+            else:
+                raise DuplicateInBatchError("the batch has a duplicate")
+        return inserted > 0
+
+    async def confirm(self, call: Call, rows: Sequence[Parameters], epochs: set[int | None]) -> set[bytes]:
+        """Returns the keys of those rows that no failover can lose. A commit may report success after a rollback."""
+        async with self._transaction(call) as transaction:
+            keys = {bytes(key) for (key,) in await transaction.select("select", *rows)}
+            status = await transaction.status()
+            target = status.written
+            for pause_s in _STANDBY_PAUSES_S:
+                if epochs != {status.epoch}:
+                    raise DatabaseUnavailableError("the primary or its standbys have changed since the commit")
+                if status.replicated >= target:
+                    return keys
+                await self._sleep(pause_s)
+                status = await transaction.status()
+            raise DatabaseUnavailableError(_NO_STANDBY)
+
+    async def _begin(self, transaction: _Transaction) -> None:
+        timeout = {"timeout_ms": math.ceil(self.timeout_s * 1000)}
+        # SET TRANSACTION must be the first statement on PostgreSQL, and directly precede the first write on MySQL.
+        if transaction.dialect == "mysql":
+            await transaction.sql.run_after_end(_sql.inbox_statements("mysql")["end"])
+            await transaction.write("begin", timeout)
+        if self.isolation and transaction.dialect != "sqlite":
+            await transaction.sql.write(f"SET TRANSACTION ISOLATION LEVEL {self.isolation}", {})
+        if transaction.dialect == "postgres":
+            await transaction.write("begin", timeout)
+
+    async def _run_handler(
+        self, call: Call, transaction: _Transaction, rows: Sequence[Parameters], handler: Callable[[Any], object]
+    ) -> None:
+        if transaction.dialect == "postgres":
+            await transaction.write("guard")
+        if call.is_abandoned:
+            raise DatabaseUnavailableError("the database has responded too late")
+        deadline = time.monotonic() + self.timeout_s
+        call.expires_at = deadline + _STEP_TIMEOUT_S
+        call.has_run_handler = True
+        allow_commit = await transaction.sql.forbid_commit()
+        try:
+            result = handler(transaction.connection)
+            # If only one of inbox and handler is asynchronous, the inbox row could commit without the handler's writes.
+            if isawaitable(result) != self.is_async:
+                raise TypeError("use an `async def` handler with AsyncInbox, and a plain function otherwise")
+            if isawaitable(result):
+                await asyncio.wait_for(result, self.timeout_s)
+        finally:
+            allow_commit()
+            if time.monotonic() >= deadline:
+                raise CheckbackError(f"the handler has exceeded its timeout of {self.timeout_s} s (timeout_s)")
+        try:
+            released = await transaction.write("release", *rows)
+        except Exception as error:
+            raise CheckbackError(f"{_ENDED_EARLY}: {error}") from error
+        if transaction.dialect != "postgres" and released != len(rows):
+            raise CheckbackError(_ENDED_EARLY)
 
     @asynccontextmanager
-    async def transaction(self, *, for_handler: bool = False) -> AsyncIterator[OpenTransaction]:
-        watch = current_watch.get() or Watch()
-        current = None
+    async def _transaction(self, call: Call) -> AsyncIterator[_Transaction]:
+        failure = None
         try:
             async with AsyncExitStack() as stack:
                 connection = await self._enter(stack, self.begin())
                 sql = current_transaction(connection, self.is_async)
-                watch.attach(await sql.driver_connection())
                 await self._enter(stack, transaction_block(connection))
-                current = OpenTransaction(connection, sql, await sql.join(), watch)
-                if current.dialect == "sqlite":
-                    raise SetupError("the inbox does not support SQLite: use PostgreSQL, MySQL or MariaDB")
                 try:
-                    if for_handler:
-                        await self._prepare(current)
-                    yield current
+                    yield _Transaction(connection, sql, await sql.join())
                 except Exception as error:
+                    failure = error
+                    is_read_only = _sql.has_code(error, _sql.READ_ONLY)
                     # After a switchover, only a new connection reaches the new primary.
-                    if not current.has_run_handler and _sql.has_code(error, _sql.READ_ONLY):
+                    if (is_read_only or isinstance(error, DatabaseUnavailableError)) and not call.has_run_handler:
                         await sql.discard_connections()
                     raise
         except Exception as error:
-            if watch.abort_cause and watch.abort_cause is not error:
-                raise watch.abort_cause from error
-            raise
-        finally:
-            watch.detach()
-            if watch.abort_cause and current and current.label:
-                self._abandoned_labels.append(current.label)
-
-    async def require_writable(self) -> None:
-        async with self.transaction() as current:
-            await current.sql.write(_sql.RAISE_INBOX_BORN, _NO_ROW)
-
-    async def require_running(self, label: str) -> None:
-        """Fails if the session is idle or gone, or if the database is unreachable."""
-        try:
-            async with self.transaction() as current:
-                if not await current.sql.select(_sql.SELECT_RUNNING_SESSION[current.dialect], {"label": label}):
-                    raise DatabaseUnavailableError("the handler's session runs no statement")
-        except Exception as error:
-            # Slow handlers may hold all connections.
-            if not _sql.is_connection_limit(error) and not _sql.has_code(error, _sql.MYSQL_UNREADABLE_SESSIONS):
-                raise
-
-    async def end_abandoned_sessions(self) -> None:
-        """The server may not have noticed the end of a connection, and then its session still locks the inbox row."""
-        for label in list(self._abandoned_labels):
-            async with self.transaction() as current:
-                # This probe raises during an outage, so the label is kept. Once it has passed, a failure to end the
-                # session means that the session is gone or that a privilege is missing.
-                await current.sql.write(_sql.RAISE_INBOX_BORN, _NO_ROW)
-                with suppress(Exception):
-                    await _end_session(current, label)
-            with suppress(ValueError):  # Another worker has ended it, too.
-                self._abandoned_labels.remove(label)
-
-    async def _prepare(self, current: OpenTransaction) -> None:
-        # SET TRANSACTION must precede every query on PostgreSQL. On MySQL it must come directly before the first
-        # statement that uses a table. So the label is read after it on PostgreSQL, and before it on MySQL.
-        if current.dialect == "mysql":
-            with suppress(Exception):  # Galera may reject GET_LOCK.
-                current.label = await current.read_label()
-        if self.isolation:
-            await current.sql.write(f"SET TRANSACTION ISOLATION LEVEL {self.isolation}", {})
-        if current.dialect == "postgres":
-            current.label = await current.read_label()
+            # If the rollback fails too, its error would hide the cause.
+            failure = failure or error
+        else:
+            return
+        if not isinstance(failure, DuplicateInBatchError | TooOldError):
+            self.forget_check()
+        if call.has_run_handler or isinstance(failure, CheckbackError):
+            raise failure
+        raise _explain(failure) from failure
 
     async def _enter(self, stack: AsyncExitStack, block: Any) -> Any:
         if self.is_async and isinstance(block, AbstractAsyncContextManager):
@@ -144,9 +235,33 @@ class Database:
             return stack.enter_context(block)
         raise TypeError("`begin` must return a context manager: for `with` in Inbox, for `async with` in AsyncInbox")
 
+    async def _sleep(self, duration_s: float) -> None:
+        if self.is_async:
+            await asyncio.sleep(duration_s)
+        else:
+            time.sleep(duration_s)
 
-async def _end_session(current: OpenTransaction, label: str) -> None:
-    if current.dialect == "postgres":
-        await current.sql.select(_sql.END_POSTGRES_SESSION, {"label": label})
-    elif (row := await current.sql.select(_sql.SELECT_MYSQL_SESSION, {"label": label})) and row[0]:
-        await current.sql.write(f"KILL {int(row[0])}", {})
+
+def _explain(error: Exception) -> CheckbackError:
+    """Describes the failure of one of the inbox's own statements."""
+    if _sql.has_code(error, _sql.MISSING_TABLE):
+        return SetupError(f"checkback_inbox is missing: {_sql.MIGRATION_ADVICE}")
+    if _sql.has_code(error, _sql.TRANSACTION_IN_PROGRESS):
+        return SetupError(
+            "the inbox cannot set `isolation`, because a statement has run before it, for example in an `after_begin` "
+            "hook: set the isolation level on the engine or connection instead"
+        )
+    if _sql.is_setup_error(error):
+        return SetupError(f"the inbox cannot use this connection: {error!r}")
+    return DatabaseUnavailableError(f"the database is unavailable: {error}")
+
+
+async def _require_remembered(transaction: _Transaction, rows: Sequence[Parameters]) -> None:
+    """Call it after the insert. Cleanup raises the horizon before it deletes, so the check then misses no deletion."""
+    oldest: Any = min(rows, key=lambda row: row["born_ms"] or 0)
+    if oldest["now_ms"] - oldest["born_ms"] > _RECENT_MS and (found := await transaction.select("horizon", oldest)):
+        raise TooOldError(
+            f"the message is older than the inbox's horizon (born_ms {oldest['born_ms']}, horizon_ms {found[0][0]}), "
+            "so it may have had its effect: to handle it anyway, set allow_until_ms in checkback_inbox_horizon "
+            f"for subscription_id {oldest['subscription_id']}"
+        )

@@ -2,7 +2,10 @@
 
 from typing import Any
 
-from ._errors import NoTransactionError, SetupError
+from django.db.transaction import on_commit
+
+from ._coroutines import run_sync
+from ._errors import NoTransactionError
 from ._sql import Dialect, Parameters, Transaction, dialect_of, to_pyformat
 
 
@@ -20,32 +23,22 @@ class DjangoTransaction(Transaction):
             )
         return dialect_of(self._connection.vendor)
 
-    async def write(self, statement: str, parameters: Parameters) -> bool:
+    async def write(self, statement: str, parameters: Parameters) -> int:
         with self._connection.cursor() as cursor:
             cursor.execute(to_pyformat(statement), parameters)
-            return bool(cursor.rowcount == 1)
+            return int(cursor.rowcount)
 
-    async def select_all(self, statement: str, parameters: Parameters) -> Any:
+    async def select(self, statement: str, parameters: Parameters) -> Any:
         with self._connection.cursor() as cursor:
             cursor.execute(to_pyformat(statement), parameters)
             return cursor.fetchall()
 
     async def discard_connections(self) -> None:
-        await self._driver_transaction.discard_connections()
+        if getattr(self._connection, "pool", None):
+            # Django would return the open connection to its pool.
+            self._connection.connection.close()
+        self._connection.close()
 
-    async def driver_connection(self) -> Any:
-        require_psycopg(self._connection)
-        from ._psycopg import PsycopgTransaction
-
-        self._connection.ensure_connection()
-        # Django's proxy would give the watchdog's thread another connection.
-        self._driver_transaction = PsycopgTransaction(self._connection.connection)
-        return await self._driver_transaction.driver_connection()
-
-    def is_waiting(self) -> bool:
-        return self._driver_transaction.is_waiting()
-
-
-def require_psycopg(connection: Any) -> None:
-    if connection.Database.__name__ != "psycopg":
-        raise SetupError(f"Django's inbox needs PostgreSQL and psycopg 3 instead of {connection.Database.__name__}")
+    async def run_after_end(self, statement: str) -> None:
+        # After a rollback, `checkback_consume` closes the connection.
+        on_commit(lambda: run_sync(self.write(statement, {})), self._connection.alias, robust=True)

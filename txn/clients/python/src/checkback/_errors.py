@@ -10,7 +10,7 @@ class BrokerUnreachableError(CheckbackError):
 
 
 class DatabaseUnavailableError(CheckbackError):
-    """The inbox could not write or read its own row, which is no fault of the message. Wait and try again."""
+    """The inbox cannot commit or confirm its row, which is no fault of the message. Wait and try again."""
 
 
 class NoTransactionError(CheckbackError):
@@ -18,7 +18,7 @@ class NoTransactionError(CheckbackError):
 
 
 class SetupError(CheckbackError):
-    """The database lacks Checkback's tables, or is not supported, or the call does not say which database it means."""
+    """The database, its connection or the call is set up in a way that cannot work. The message says what to change."""
 
 
 class TooOldError(CheckbackError):

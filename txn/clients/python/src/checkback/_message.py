@@ -2,17 +2,29 @@
 
 import json
 import re
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Hashable, Iterable, Mapping
+from dataclasses import dataclass, field, is_dataclass, replace
 from datetime import date, timedelta
 from decimal import Decimal
-from typing import Any
+from functools import lru_cache
+from typing import Any, ClassVar, Protocol, TypeVar, cast
 from uuid import UUID
 
 from . import _trace
 from ._sql import Parameters
 
-Body = bytes | str | dict[str, Any] | list[Any]
+T = TypeVar("T")
+
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class _PydanticModel(Protocol):
+    def model_dump_json(self) -> str: ...
+
+
+Body = bytes | str | dict[str, Any] | list[Any] | _Dataclass | _PydanticModel
 
 DELAY_PROPERTY = "CHECKBACK_DELAY_MS"
 _MILLISECOND = timedelta(milliseconds=1)
@@ -34,6 +46,22 @@ class Message:
     properties: Mapping[str, str] = field(default_factory=dict)
     delivery_attempt: int = 1
     born_ms: int = 0
+
+    def decode(self, kind: type[T]) -> T:
+        """Reads the JSON body as a Pydantic model, a dataclass or any other type that Pydantic knows.
+
+        Raises `pydantic.ValidationError`, which is a ValueError.
+        """
+        return cast(T, _adapter(cast(Hashable, kind)).validate_json(self.body))
+
+
+def without_delay(message: Message) -> Message:
+    """A handler may publish the message's properties again, and `publish` rejects a reserved one."""
+    if DELAY_PROPERTY not in message.properties:
+        return message
+    hidden = (DELAY_PROPERTY, "CHECKBACK_WAITED_MS")
+    properties = {name: value for name, value in message.properties.items() if name not in hidden}
+    return replace(message, properties=properties)
 
 
 def outbox_row(
@@ -69,7 +97,7 @@ def outbox_row(
     return {
         "group": group,
         "topic": topic,
-        "body": _encode(body),
+        "body": encode(body),
         "tag": tag,
         "keys": " ".join(keys) or None,
         "properties": _JSON.encode(properties) if properties else None,
@@ -96,9 +124,20 @@ def _to_json_string(value: object) -> str:
 _JSON = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_to_json_string)
 
 
-def _encode(body: Body) -> bytes:
+@lru_cache
+def _adapter(kind: Any) -> Any:
+    # A service without such bodies does not load Pydantic.
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(kind)
+
+
+def encode(body: Body) -> bytes:
+    if is_dataclass(body) or hasattr(body, "model_dump_json"):
+        # `decode` expects a field under its alias.
+        return bytes(_adapter(cast(Hashable, type(body))).dump_json(body, by_alias=True))
     if isinstance(body, dict | list):
         body = _JSON.encode(body)
     if not isinstance(body, bytes | str):
-        raise TypeError(f"the body must be bytes, str, dict or list, got {type(body).__name__}")
+        raise TypeError(f"a body is bytes, str, dict, list, a dataclass or a Pydantic model, got {type(body).__name__}")
     return body.encode() if isinstance(body, str) else body

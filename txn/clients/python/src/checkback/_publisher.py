@@ -33,8 +33,9 @@ class Publisher:
     ) -> None:
         """Inserts a message, which the relay publishes if and only if the connection's transaction commits.
 
-        `connection` belongs to psycopg 3 or Django, or is a SQLAlchemy Session or Connection. A dict or list is sent as
-        JSON. A message has either a `delay` or an `order_key`: messages of one key arrive in commit order.
+        `connection` belongs to psycopg 3 or Django, or is a SQLAlchemy Session or Connection. A dict, a list, a
+        dataclass or a Pydantic model is sent as JSON. A message has either a `delay` or an `order_key`: messages of one
+        key arrive in commit order.
 
         Raises NoTransactionError, SetupError, ValueError or TypeError. If a constraint of the table rejects the
         message, the database library raises its own error, as for any INSERT.

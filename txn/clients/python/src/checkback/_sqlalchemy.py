@@ -1,28 +1,28 @@
 """Runs the contract's statements on a synchronous or asynchronous session or connection of SQLAlchemy 2."""
 
+import re
 from collections.abc import Callable
-from contextlib import AbstractContextManager
-from functools import lru_cache
+from contextlib import closing
+from functools import lru_cache, partial
 from typing import Any, TypeVar, cast
 
-from sqlalchemy import Connection, TextClause, insert, table, text
+from sqlalchemy import Connection, TextClause, event, insert, table, text
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import Session
 
-from ._errors import NoTransactionError, SetupError
+from ._errors import CheckbackError, NoTransactionError, SetupError
 from ._sql import Dialect, Parameters, Transaction, dialect_of
 
 T = TypeVar("T")
 
 # A session's own `get_bind` may send everything but writes to a replica.
 _WRITE = insert(table("checkback_outbox"))
+_RESET_STATEMENT = "checkback_reset_statement"
 _NO_DEFAULT_BIND = "the session has no default database: pass `session.connection(bind_arguments=...)` instead"
 
 
 class SqlAlchemyTransaction(Transaction):
-    """Only the methods for the inbox import `_sqlalchemy_guard`, whose listeners run for each statement."""
-
     def __init__(self, owner: Any, is_async: bool) -> None:
         self.is_async = is_async
         self._owner = owner
@@ -31,10 +31,10 @@ class SqlAlchemyTransaction(Transaction):
     async def join(self) -> Dialect:
         return await self._run(_join)
 
-    async def write(self, statement: str, parameters: Parameters) -> bool:
-        return await self._run(lambda connection: connection.execute(_clause(statement), parameters).rowcount == 1)
+    async def write(self, statement: str, parameters: Parameters) -> int:
+        return await self._run(lambda connection: connection.execute(_clause(statement), parameters).rowcount)
 
-    async def select_all(self, statement: str, parameters: Parameters) -> Any:
+    async def select(self, statement: str, parameters: Parameters) -> Any:
         return await self._run(lambda connection: connection.execute(_clause(statement), parameters).all())
 
     async def flush(self) -> None:
@@ -43,24 +43,13 @@ class SqlAlchemyTransaction(Transaction):
     async def discard_connections(self) -> None:
         await self._run(_discard)
 
-    def forbid_commit(self) -> AbstractContextManager[None]:
-        from ._sqlalchemy_guard import guard_handler
+    async def run_after_end(self, statement: str) -> None:
+        await self._run(partial(_run_at_reset, statement))
 
-        assert self._connection, "the inbox has joined the transaction"
-        owner = getattr(self._owner, "sync_session", self._owner)
-        return guard_handler(self._connection, owner if isinstance(owner, Session) else None)
-
-    async def driver_connection(self) -> Any:
-        from ._sqlalchemy_guard import watch_pings
-
+    async def forbid_commit(self) -> Callable[[], None]:
         connection = await self._run(lambda connection: connection)
-        watch_pings(connection.dialect)
-        return connection.connection.driver_connection
-
-    def is_waiting(self) -> bool:
-        from ._sqlalchemy_guard import waiting_connections
-
-        return self._connection in waiting_connections
+        event.listen(connection, "commit", _reject_commit)
+        return partial(event.remove, connection, "commit", _reject_commit)
 
     async def _run(self, operation: Callable[[Connection], T]) -> T:
         def connect_and_run(owner: Connection | Session) -> T:
@@ -76,7 +65,7 @@ class SqlAlchemyTransaction(Transaction):
 
 @lru_cache
 def _clause(statement: str) -> TextClause:
-    return text(statement).execution_options(preserve_rowcount=True)
+    return text(re.sub(r"\$(\w+)", r":\1", statement.replace(":", r"\:"))).execution_options(preserve_rowcount=True)
 
 
 def _connection_of(session: Session) -> Connection:
@@ -108,3 +97,22 @@ def _flush(owner: Connection | Session) -> None:
 def _discard(connection: Connection) -> None:
     connection.invalidate()
     connection.engine.dispose()
+
+
+def _reject_commit(connection: Connection) -> None:
+    # SQLAlchemy sends no ROLLBACK after a failed commit, so the next commit would include these statements.
+    connection.invalidate()
+    raise CheckbackError("a handler must not commit, because the inbox commits after it: use `flush()`")
+
+
+def _run_at_reset(statement: str, connection: Connection) -> None:
+    """The end of a transaction returns its connection to the pool at once, so only the pool's event comes in time."""
+    connection.info[_RESET_STATEMENT] = statement
+    if not event.contains(connection.engine.pool, "reset", _reset):
+        event.listen(connection.engine.pool, "reset", _reset)
+
+
+def _reset(dbapi_connection: Any, record: Any, state: Any) -> None:
+    if not state.terminate_only and (statement := record.info.pop(_RESET_STATEMENT, None)):
+        with closing(dbapi_connection.cursor()) as cursor:
+            cursor.execute(statement)

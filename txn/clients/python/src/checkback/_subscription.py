@@ -3,18 +3,19 @@
 import asyncio
 import logging
 import time
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from ._broker import Broker
-from ._errors import BrokerUnreachableError, CheckbackError, DatabaseUnavailableError
+from ._dispatcher import Delivery, Dispatcher
+from ._errors import BrokerUnreachableError, CheckbackError
+from ._inbox import MAX_BATCH_SIZE, BaseInbox, as_batch_handler
 from ._message import Message
-from ._watchdog import supervise
+from ._worker import Worker
 
 if TYPE_CHECKING:
     from ._transport import Transport
@@ -23,12 +24,12 @@ _log = logging.getLogger("checkback")
 
 # `close` waits for open receives, because a cancelled one may lose a message, which then uses an attempt.
 _LONG_POLL_S = 2
-# The consumer still reports that it is ready during a database outage that is shorter than this.
-_READINESS_DELAY_S = 3
-# An outage interrupts at most one message for each running handler.
-_MAX_INTERRUPTED_MESSAGES = 1024
+# A worker receives as many messages as it has lately handled in this time, so slow handlers share a backlog.
+_RECEIVE_TARGET_S = 0.1
+# A message that has waited this long behind a slow handler returns to the broker, where another worker may be free.
+_MAX_QUEUE_TIME_S = 1
 _HEARTBEAT_INTERVAL_S = 10
-# The pause after a failure of the broker, the database or an ordered message.
+# The pause after a failure of the broker or of an ordered message.
 _BACKOFF_S = 1
 # The longest invisible duration that the broker accepts.
 _MAX_INVISIBLE_S = 12 * 3600
@@ -36,63 +37,68 @@ _MAX_INVISIBLE_S = 12 * 3600
 _BROKER_PROPERTIES = ("__transactionId__", "TRANSACTION_CHECK_TIMES")
 
 
-Outcome = Literal["handled", "failed", "outage", "closed"]
+@dataclass(eq=False)
+class _Lease:
+    """A received message that is not yet settled. While it is suspended, its expiry uses no attempt."""
 
-
-@dataclass
-class InboxCalls:
-    """Each function starts a call in the message's database, in a thread or on the caller's event loop."""
-
-    handle: Callable[[Message], Future[bool]]
-    probe: Callable[[Message], Future[None]]
-    look_up: Callable[[Message, str], Future[None]]
+    delivery: Delivery
+    system: Any
+    is_suspended: bool = False
 
 
 @dataclass
 class Subscription:
     broker: Broker
-    group: str
-    topics: list[str]
+    inbox: BaseInbox[Any]
+    handlers: Mapping[str, Any]
     concurrency: int
     ordered: bool
     invisible_s: float
+    _dispatchers: dict[str, Dispatcher] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        if not self.topics or self.concurrency < 1 or not 1 <= self.invisible_s <= _MAX_INVISIBLE_S:
+        if not self.handlers or self.concurrency < 1 or not 1 <= self.invisible_s <= _MAX_INVISIBLE_S:
             raise ValueError(
                 f"a consumer needs a handler, concurrency >= 1, and 1 <= invisible_s <= {_MAX_INVISIBLE_S}"
             )
+        self.group = self.inbox.group
+        self.topics = list(self.handlers)
         self._transport: Transport | None = None
         self._closing = asyncio.Event()
-        self._handler_slots = asyncio.Semaphore(self.concurrency)
+        self._workers: list[Worker] = []
+        self._idle_workers = asyncio.LifoQueue[Worker]()
         self._tasks: list[asyncio.Task[None]] = []
-        self._tasks_in_handler: set[object] = set()
-        self._interrupted_ids: deque[str] = deque(maxlen=_MAX_INTERRUPTED_MESSAGES)
+        self._leases: set[_Lease] = set()
         self._is_registered = False
-        self._outage_began_at: float | None = None
 
     def is_ready(self) -> bool:
-        began_at = self._outage_began_at
-        has_outage = began_at is not None and time.monotonic() - began_at > _READINESS_DELAY_S
-        return self._is_registered and not has_outage and not self._closing.is_set()
+        has_databases = all(dispatcher.is_ready() for dispatcher in self._dispatchers.values())
+        return self._is_registered and has_databases and not self._closing.is_set()
 
-    def start(self, inbox: InboxCalls) -> Future[None]:
+    def start(self, handler_loop: asyncio.AbstractEventLoop | None) -> Future[None]:
+        """Without a loop, handlers run in threads."""
         # A service that only publishes does not load gRPC.
         from ._transport import Transport
 
         if self._transport:
             raise CheckbackError("a consumer starts only once: create a new one")
-        self._inbox = inbox
         self._transport = Transport(self.broker, self.group)
+        new_worker = partial(Worker, handler_loop, set())
+        for topic, handler in self.handlers.items():
+            self._dispatchers[topic] = Dispatcher(self.inbox._of_topic(topic), as_batch_handler(handler), new_worker)
+        for _ in range(self.concurrency):
+            self._workers.append(new_worker())
+            self._idle_workers.put_nowait(self._workers[-1])
         return self._transport.submit(self._start(self._transport))
 
     def close(self, timeout_s: float) -> None:
         if self._transport and self._transport.is_running():
             self._transport.submit(self._drain(timeout_s)).result()
             self._transport.close()
+            for worker in self._workers:
+                worker.close()
 
     async def _start(self, transport: "Transport") -> None:
-        self._closed = asyncio.create_task(self._closing.wait())
         try:
             await self._register(transport)
         except BrokerUnreachableError as error:
@@ -121,12 +127,10 @@ class Subscription:
     async def _drain(self, timeout_s: float) -> None:
         self._closing.set()
         if self._tasks:
-            await asyncio.wait(self._tasks, timeout=timeout_s)
-        # The other tasks wait only for calls to the broker, which have their own timeouts.
-        if others := [task for task in self._tasks if task not in self._tasks_in_handler]:
-            await asyncio.wait(others)
-        if self._tasks_in_handler:
+            await asyncio.wait(self._tasks, timeout=max(timeout_s, _LONG_POLL_S + 1))
+        if self._leases:
             _log.warning("the consumer did not stop in %s s: unacknowledged messages will come again", timeout_s)
+            await asyncio.gather(*(self._hide(lease, _BACKOFF_S, suspend=True) for lease in self._leases))
 
     async def _send_heartbeats(self) -> None:
         await self._pause(_HEARTBEAT_INTERVAL_S)
@@ -142,15 +146,25 @@ class Subscription:
             await self._call("Heartbeat", headers=headers, client_type="SIMPLE_CONSUMER")
 
     async def _consume(self, topic: str) -> None:
+        dispatcher = self._dispatchers[topic]
+        count = 1
         while not self._closing.is_set():
+            # Another consumer of the group may still reach the database.
+            if not dispatcher.has_database():
+                await self._pause(_RECEIVE_TARGET_S)
+                continue
             try:
-                for received in await self._receive(topic):
-                    await self._deliver(topic, received)
+                leases = await self._receive(topic, dispatcher.handler.size if dispatcher.handler.size > 1 else count)
+                began = time.monotonic()
+                if leases:
+                    await self._deliver(dispatcher, leases)
+                    rate = len(leases) / max(time.monotonic() - began, 1e-6)
+                    count = max(1, min(int(rate * _RECEIVE_TARGET_S), 2 * len(leases), MAX_BATCH_SIZE))
             except Exception as error:
-                _log.warning("group %s cannot receive or acknowledge messages of %s: %s", self.group, topic, error)
+                _log.warning("group %s cannot receive messages of %s: %s", self.group, topic, error)
                 await self._pause(_BACKOFF_S)
 
-    async def _receive(self, topic: str) -> list[Any]:
+    async def _receive(self, topic: str, count: int) -> list[_Lease]:
         headers = {"x-checkback-consume-from": "first"}
         if self.ordered:
             headers["x-checkback-consume-order"] = "true"
@@ -160,116 +174,107 @@ class Subscription:
             headers=headers,
             message_queue={"topic": {"name": topic}},
             filter_expression={"type": "TAG", "expression": "*"},
-            batch_size=1,
+            batch_size=count,
             invisible_duration=_duration(self.invisible_s),
             long_polling_timeout=_duration(_LONG_POLL_S),
         )
-        return [response.message for response in responses if response.HasField("message")]
+        leases = []
+        for received in (response.message for response in responses if response.HasField("message")):
+            system = received.system_properties
+            queue = system.queue_id if self.ordered else None
+            leases.append(_Lease(Delivery(_to_message(topic, received), queue), system))
+        return leases
 
-    async def _deliver(self, topic: str, received: Any) -> None:
-        system = received.system_properties
-        name = f"message {system.message_id} of {topic}"
-        if self.ordered:
-            name += f" (group {self.group}, queue {system.queue_id}, offset {system.queue_offset})"
-        message = _to_message(topic, received)
-        match await self._handle_in_slot(message, system, name):
-            case "handled":
-                entry = {"message_id": system.message_id, "receipt_handle": system.receipt_handle}
-                await self._call("AckMessage", topic={"name": topic}, entries=[entry])
-            case "failed" if not self.ordered:
-                await self._hide(topic, system, self.invisible_s, suspend=False)
-            case "outage":
-                # Return the message, because another consumer of the group may still reach the database.
-                await self._hide(topic, system, _BACKOFF_S, suspend=True)
-                recovery = asyncio.create_task(self._wait_for_database(message))
-                await asyncio.wait([recovery, self._closed], return_when=asyncio.FIRST_COMPLETED)
-            case _:
-                await self._hide(topic, system, _BACKOFF_S, suspend=True)
-
-    async def _handle_in_slot(self, message: Message, system: Any, name: str) -> Outcome:
-        """Waits for a free handler slot and runs the handler, and keeps the message invisible during both.
-
-        If the process dies, the redelivery counts as a retry only if the handler had started.
-        """
-        renew = partial(self._hide, message.topic, system, self.invisible_s)
-        slot = asyncio.create_task(self._handler_slots.acquire())
-        is_suspended = False
-        while await self._is_renewal_due(slot, self._closed):
-            await renew(suspend=True)
-            is_suspended = True
-        if slot.cancel():
-            return "closed"
-        self._tasks_in_handler.add(asyncio.current_task())
+    async def _deliver(self, dispatcher: Dispatcher, leases: list[_Lease]) -> None:
+        # A message that has come again may be one that kills the process. It runs alone while the others of its
+        # kind are suspended, so that they do not become dead letters with it.
+        repeated = [lease for lease in leases if lease.delivery.message.delivery_attempt > 1 and not self.ordered]
+        fresh = [lease for lease in leases if lease not in repeated]
+        # A change of the invisible time replaces the receipt handle, so only one task at a time may use a lease.
+        lock = asyncio.Lock()
+        self._leases.update(leases)
+        renewals = asyncio.create_task(self._renew(leases, lock))
+        worker = await self._idle_workers.get()
+        withdrawal = asyncio.create_task(self._withdraw(leases[1:], lock))
         try:
-            if is_suspended:
-                await renew(suspend=False)
-            handling = asyncio.create_task(self._handle(message, name))
-            while await self._is_renewal_due(handling):
-                await renew(suspend=False)
-            return handling.result()
+            if len(leases) > 1:
+                async with lock:
+                    await asyncio.gather(*(self._hide(lease, self.invisible_s, suspend=True) for lease in repeated))
+            for part in filter(None, [fresh, *([lease] for lease in repeated)]):
+                async with lock:
+                    if part[0].is_suspended and not part[0].delivery.is_withdrawn:
+                        await self._hide(part[0], self.invisible_s, suspend=False)
+                try:
+                    await dispatcher.deliver([lease.delivery for lease in part], worker, self._closing)
+                except Exception:
+                    _log.exception("group %s cannot start its handler", self.group)
+                async with lock:
+                    await self._settle([lease for lease in part if not lease.delivery.is_withdrawn])
         finally:
-            self._tasks_in_handler.discard(asyncio.current_task())
-            self._handler_slots.release()
+            self._leases.difference_update(leases)
+            self._idle_workers.put_nowait(worker)
+            renewals.cancel()
+            withdrawal.cancel()
 
-    async def _is_renewal_due(self, *tasks: asyncio.Task[Any]) -> bool:
-        """Returns False as soon as one of the tasks has ended."""
-        done, _ = await asyncio.wait(tasks, timeout=self.invisible_s / 3, return_when=asyncio.FIRST_COMPLETED)
-        return not done
+    async def _withdraw(self, leases: list[_Lease], lock: asyncio.Lock) -> None:
+        await asyncio.sleep(_MAX_QUEUE_TIME_S)
+        async with lock:
+            waiting = [lease for lease in leases if lease in self._leases and not lease.delivery.has_started]
+            for lease in waiting:
+                lease.delivery.is_withdrawn = True
+            await self._settle(waiting)
 
-    async def _handle(self, message: Message, name: str) -> Outcome:
-        # The connection may have died in the handler or the commit. Only another try tells that from a bad message.
-        may_retry = not self.ordered and message.id not in self._interrupted_ids
-        has_failed = False
-        while not self._closing.is_set():
-            error = await self._supervise(self._inbox.handle, message)
-            if error is None:
-                return "handled"
-            if isinstance(error, DatabaseUnavailableError):
-                _log.warning("%s waits for the database: %s", name, error)
-                if has_failed:
-                    # A message that crashes the database must use its attempts, too.
-                    self._interrupted_ids.append(message.id)
-                return "outage"
-            if has_failed or not may_retry:
-                _log.error("%s failed in attempt %d", name, message.delivery_attempt, exc_info=error)
-                return "failed"
-            _log.warning("%s failed and is tried again at once: %r", name, error)
-            has_failed = True
-        return "closed"
+    async def _renew(self, leases: list[_Lease], lock: asyncio.Lock) -> None:
+        while True:
+            await asyncio.sleep(self.invisible_s / 3)
+            async with lock:
+                held = self._leases.intersection(leases)
+                await asyncio.gather(*(self._hide(it, self.invisible_s, suspend=it.is_suspended) for it in held))
 
-    async def _wait_for_database(self, message: Message) -> None:
-        self._outage_began_at = self._outage_began_at or time.monotonic()
-        await self._pause(_BACKOFF_S)
-        while not self._closing.is_set():
-            async with self._handler_slots:
-                if await self._supervise(self._inbox.probe, message) is None:
-                    self._outage_began_at = None
-                    return
-            await self._pause(_BACKOFF_S)
+    async def _settle(self, leases: list[_Lease]) -> None:
+        calls = []
+        entries = []
+        for lease in leases:
+            delivery = lease.delivery
+            message = delivery.message
+            if delivery.outcome == "postponed":
+                calls.append(self._hide(lease, delivery.return_delay_s, suspend=True))
+            elif delivery.outcome == "failed":
+                place = f"queue {lease.system.queue_id}, offset {lease.system.queue_offset}"
+                name = f"{message.id} of {message.topic} ({place}, attempt {message.delivery_attempt})"
+                _log.error("message %s was not handled by group %s", name, self.group, exc_info=delivery.error)
+                calls.append(self._hide(lease, _BACKOFF_S if self.ordered else self.invisible_s, suspend=self.ordered))
+            else:
+                details = {"checkback_message": message, "checkback_outcome": delivery.outcome}
+                _log.debug("message %s of %s: %s", message.id, message.topic, delivery.outcome, extra=details)
+                entries.append({"message_id": message.id, "receipt_handle": lease.system.receipt_handle})
+        if entries:
+            calls.append(self._acknowledge(message.topic, entries))
+        await asyncio.gather(*calls)
+        self._leases.difference_update(leases)
 
-    async def _supervise(self, call: Callable[[Message], Future[Any]], message: Message) -> BaseException | None:
+    async def _acknowledge(self, topic: str, entries: list[dict[str, str]]) -> None:
         try:
-            return await supervise(partial(call, message), partial(self._inbox.look_up, message))
-        except RuntimeError as error:
-            if not self._closing.is_set():
-                _log.error("group %s stops, because its event loop or the main thread has ended: %s", self.group, error)
-            self._closing.set()
-            return error
+            await self._call("AckMessage", topic={"name": topic}, entries=entries)
+        except CheckbackError as error:
+            _log.warning("group %s cannot acknowledge messages of %s: %s", self.group, topic, error)
 
-    async def _hide(self, topic: str, system: Any, duration_s: float, *, suspend: bool) -> None:
-        """Makes the message invisible for `duration_s`. With `suspend`, the redelivery does not count as a retry."""
+    async def _hide(self, lease: _Lease, duration_s: float, *, suspend: bool) -> None:
+        """Makes the message invisible for `duration_s` from now."""
+        message = lease.delivery.message
+        lease.is_suspended = suspend
         try:
             responses = await self._call(
                 "ChangeInvisibleDuration",
-                topic={"name": topic},
-                message_id=system.message_id,
-                receipt_handle=system.receipt_handle,
+                topic={"name": message.topic},
+                message_id=message.id,
+                receipt_handle=lease.system.receipt_handle,
                 invisible_duration=_duration(duration_s),
                 suspend=suspend,
             )
-            system.receipt_handle = responses[0].receipt_handle
+            lease.system.receipt_handle = responses[0].receipt_handle
         except CheckbackError as error:
-            _log.warning("cannot change the invisible time of message %s of %s: %s", system.message_id, topic, error)
+            _log.warning("cannot change the invisible time of message %s of %s: %s", message.id, message.topic, error)
 
     async def _call(self, method: str, **arguments: Any) -> list[Any]:
         assert self._transport, "the subscription has started"

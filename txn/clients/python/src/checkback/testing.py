@@ -37,7 +37,7 @@ async def apublished(connection: object) -> list[OutboxMessage]:
 
 
 async def _read(transaction: _sql.Transaction) -> list[OutboxMessage]:
-    rows = await transaction.select_all(_sql.SELECT_OUTBOX, {})
+    rows = await transaction.select(_sql.SELECT_OUTBOX, {})
     return [
         OutboxMessage(
             group=group,

@@ -4,10 +4,10 @@ import os
 from contextlib import asynccontextmanager
 from functools import partial
 
-from checkback import AsyncConsumer, AsyncInbox, AsyncPublisher, Consumer, Inbox, Publisher
+from checkback import AsyncConsumer, AsyncInbox, AsyncPublisher, BatchHandler, Consumer, Inbox, Publisher
 from checkback._coroutines import resolve, run_sync
 from checkback.testing import apublished, published
-from protocol import obey_test_property
+from protocol import add_effects
 
 # A failed message comes again within a test's patience, and the outage test needs renewals.
 INVISIBLE_S = 5
@@ -38,23 +38,24 @@ class Database:
     async def insert_order(self, connection, key):
         await self.execute(connection, f"INSERT INTO orders VALUES ('{key}')")
 
-    async def consume(self, group, topic, shards, isolation, **options):
-        async def add_effect(connection, message):
-            await obey_test_property(message, self.is_async, partial(self.execute, connection))
-            await self.execute(connection, f"INSERT INTO effects VALUES ('{message.body.decode()}')")
+    async def consume(self, group, topic, shards, isolation, timeout_s, batch, **options):
+        def add_all(connection, messages):
+            adding = add_effects(messages, self.is_async, partial(self.execute, connection))
+            return adding if self.is_async else run_sync(adding)
 
+        handler = BatchHandler(add_all, batch) if batch else lambda connection, message: add_all(connection, [message])
         inbox = (AsyncInbox if self.is_async else Inbox)(
             {number: shard.begin for number, shard in enumerate(shards)} or self.begin,
             group,
             shard=(lambda message: int(message.body) % len(shards)) if shards else None,
             isolation=isolation,
+            timeout_s=timeout_s,
         )
         if self.is_async:
-            consumer = AsyncConsumer(inbox, {topic: add_effect}, **options)
+            consumer = AsyncConsumer(inbox, {topic: handler}, **options)
             await consumer.start()
             return consumer
-        handlers = {topic: lambda *arguments: run_sync(add_effect(*arguments))}
-        return Consumer(inbox, handlers, **options)
+        return Consumer(inbox, {topic: handler}, **options)
 
     async def published(self):
         async with enter(self.begin()) as connection:

@@ -1,5 +1,6 @@
 """The variants `django` and `django-requests`. The project is in `shop`."""
 
+import json
 import os
 import socket
 import subprocess
@@ -38,11 +39,12 @@ def start_module(arguments, environment, **options):
 
 
 class ConsumerProcess:
-    def __init__(self, group, isolation, concurrency, ordered, invisible_s):
+    def __init__(self, group, isolation, timeout_s, batch, concurrency, ordered, invisible_s):
         flags = f"--concurrency {concurrency} --invisible-s {invisible_s} {'--ordered' if ordered else ''}"
+        handler = {"group": group, "isolation": isolation, "timeout_s": timeout_s, "batch_size": batch or None}
         self.process = start_module(
             f"django checkback_consume {group} {flags}",
-            {"SHOP_CONSUMER_GROUP": group, "SHOP_ISOLATION": isolation or ""},
+            {"SHOP_HANDLER": json.dumps(handler)},
             stdin=subprocess.PIPE,
         )
         self.started = Future()
@@ -121,7 +123,7 @@ class DjangoDatabase(Database):
     def run_tests(self):
         with start_module("django test shop", {}, stdin=subprocess.DEVNULL) as tests:
             output = tests.stdout.read()
-        assert tests.returncode == 0 and "Found 2 test(s)" in output, output
+        assert tests.returncode == 0 and "Found 4 test(s)" in output, output
 
     def migrate(self, directory):
         with self.autocommit():

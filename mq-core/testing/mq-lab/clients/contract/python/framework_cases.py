@@ -11,14 +11,12 @@ from unittest import TestCase
 import checkback.django
 import psycopg
 from checkback import AsyncInbox, CheckbackError, Inbox, Message, SetupError
-from checkback._connection import current_transaction
 from checkback._coroutines import resolve, run_sync
 from checkback.testing import published
 from django.core.management import call_command
-from django.db.transaction import atomic
 from protocol import PlannedError
 from psycopg.rows import dict_row
-from sqlalchemy import select, text
+from sqlalchemy import event, select, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import sessionmaker
 from sqlalchemy_database import Order
@@ -37,16 +35,6 @@ async def psycopg_factories(case, other):
             connection.rollback()
     with case.database.autocommit() as connection, connection.pipeline(), connection.transaction():
         await case.order(connection, "good")
-
-
-async def psycopg_stream(case, other):
-    with case.database.begin() as connection:
-        await case.order(connection, "good")
-        transaction = current_transaction(connection, is_async=False)
-        await transaction.driver_connection()
-        # The watchdog would need more than ten seconds to act on this state.
-        for _ in connection.cursor().stream("SELECT 1"):
-            assert not transaction.is_waiting()
 
 
 async def deferred_update(case, other):
@@ -71,18 +59,23 @@ async def handler_publishes(case, other):
         check.assertEqual(await handle(case, lambda connection: case.order(connection, "good")), is_new)
 
 
-async def handler_binds(case, other):
-    def write_to_other(session, _):
-        run_sync(case.order(session, "bad"))
+async def isolation_after_a_hook(case, other):
+    sessions = sessionmaker(case.database.engine)
+    event.listen(sessions, "after_begin", lambda _, __, connection: connection.execute(text("SELECT 1")))
+    inbox = Inbox(sessions.begin, "points", isolation="serializable")
+    check.assertRaisesRegex(SetupError, "on the engine", inbox.handle, MESSAGE, print)
 
-    def read_from_other(session, _):
-        session.execute(select(Order))
-        session.execute(text("INSERT INTO orders VALUES ('good')"))
-        run_sync(case.publish(session, "good"))
+    def publish(session, _):
+        check.assertEqual(session.scalar(text("SHOW transaction_isolation")), "serializable")
+        run_sync(case.order(session, "good"))
 
-    inbox = Inbox(sessionmaker(case.database.engine, binds={Order: other.engine}).begin, "points")
-    check.assertRaisesRegex(SetupError, "only one database", inbox.handle, MESSAGE, write_to_other)
-    assert inbox.handle(MESSAGE, read_from_other)
+    sessions.configure(bind=case.database.engine.execution_options(isolation_level="SERIALIZABLE"))
+    assert Inbox(sessions.begin, "points").handle(MESSAGE, publish)
+
+
+async def missing_inbox(case, other):
+    check.assertRaisesRegex(SetupError, "migration", Inbox(other.begin, "points").handle, MESSAGE, print)
+    await handler_publishes(case, other)
 
 
 async def handler_commit(case, other):
@@ -97,19 +90,16 @@ async def handler_commit(case, other):
     for handler in (commit_session, commit_connection):
         with check.assertRaisesRegex(CheckbackError, "must not commit"):
             await handle(case, handler)
-    # asyncpg commits each statement after this one.
-    with check.assertRaisesRegex(CheckbackError, "must not end"):
-        await handle(case, lambda session: case.database.execute(session, "ROLLBACK"))
     assert await handle(case, lambda session: case.in_savepoint(session, case.order, "good"))
 
 
 async def handler_timeout(case, other):
     async def too_slow(connection):
         await case.database.insert_order(connection, "bad")
-        await asyncio.Event().wait() if case.database.is_async else time.sleep(0.02)
+        await asyncio.Event().wait() if case.database.is_async else time.sleep(1.1)
 
     with check.assertRaisesRegex(CheckbackError, "timeout_s"):
-        await handle(case, too_slow, timeout_s=0.01)
+        await handle(case, too_slow, timeout_s=1)
     assert await handle(case, lambda connection: case.order(connection, "good"), timeout_s=3600)
 
 
@@ -129,26 +119,3 @@ async def django_aliases(case, other):
         await case.database.insert_order(connection, "good")
         publish("good", using="default")
         raise PlannedError
-
-
-async def django_handler_alias(case, other):
-    def forget_using(message):
-        with atomic():
-            run_sync(case.database.insert_order(None, "good"))
-            checkback.django.publish(case.flags.topic, "good", keys="good", using="default")
-
-    def deliver(group, **options):
-        checkback.django.handler(MESSAGE.topic, group=group, using=other.alias, **options)(forget_using)
-        return Inbox(other.begin, group).handle(MESSAGE, checkback.django._handlers_by_group[group][MESSAGE.topic].run)
-
-    call_command("migrate", database=other.alias, verbosity=0)
-    check.assertRaisesRegex(SetupError, "writes to 'default'", deliver, "strict")
-    assert deliver("lenient", at_least_once=["default"])
-
-
-async def session_lock(case, other):
-    with case.database.engine.connect() as connection:
-        inbox = Inbox(sessionmaker(connection).begin, "points")
-        for _ in range(2):
-            inbox.handle(MESSAGE, lambda session, _: run_sync(case.order(session, "good")))
-        check.assertEqual(connection.scalar(text("SELECT RELEASE_ALL_LOCKS()")), 1)

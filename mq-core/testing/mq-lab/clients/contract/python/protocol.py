@@ -1,15 +1,18 @@
 """The driver's lines on stdin and stdout. Django's consumer, which is a process of its own, uses them too."""
 
 import asyncio
+import logging
 import os
+from collections import Counter
 from concurrent.futures import Future
+from contextlib import suppress
 
 from checkback._coroutines import resolve
-from checkback._inbox import BaseInbox
 from opentelemetry import trace
 
 resumptions = {}
 allowed = set()
+runs = Counter()
 
 
 class PlannedError(Exception):
@@ -40,9 +43,25 @@ async def stop(key, is_async):
     return await asyncio.wrap_future(resumed) if is_async else resumed.result()
 
 
-async def obey_test_property(message, is_async, execute):
+async def add_effects(messages, is_async, execute):
+    for message in messages:
+        await obey_test_property(message, len(messages), is_async, execute)
+    await execute("INSERT INTO effects VALUES " + ", ".join(f"('{message.body.decode()}')" for message in messages))
+    for statement in filter(None, messages[0].properties.get("finally", "").split(";")):
+        with suppress(Exception):
+            await execute(statement)
+
+
+async def obey_test_property(message, batch_size, is_async, execute):
     body = message.body.decode()
     match message.properties.get("test"):
+        case "size":
+            report(body, f"size {batch_size}")
+        case "conflict":
+            runs[body] += 1
+            if runs[body] == 3:
+                await stop(body, is_async)
+            await execute("UPDATE balance SET amount = amount + 1")
         case "stop":
             await stop(body, is_async)
         case "fail" if body not in allowed:
@@ -58,11 +77,10 @@ async def obey_test_property(message, is_async, execute):
 
 
 def report_deliveries():
-    handle = BaseInbox._handle
+    def report_outcome(record):
+        if hasattr(record, "checkback_outcome"):
+            report(record.checkback_message.body.decode(), record.checkback_outcome)
+        return record.levelno > logging.DEBUG
 
-    async def handle_and_report(inbox, message, handler):
-        is_new = await handle(inbox, message, handler)
-        report(message.body.decode(), "handled" if is_new else "duplicate")
-        return is_new
-
-    BaseInbox._handle = handle_and_report
+    logging.getLogger("checkback").setLevel(logging.DEBUG)
+    logging.getLogger("checkback").addFilter(report_outcome)

@@ -1,4 +1,4 @@
-"""The variants `sqlalchemy`, on psycopg or PyMySQL, and `sqlalchemy-async`, on asyncpg."""
+"""The variants `sqlalchemy`, on psycopg or PyMySQL, `sqlalchemy-pg8000`, and `sqlalchemy-async`, on asyncpg."""
 
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -90,6 +90,11 @@ class SqlAlchemyDatabase(Database):
                 context = migration.MigrationContext.configure(connection, opts=options)
                 changes = str(autogenerate.compare_metadata(context, MetaData()))
             assert "orders" in changes and ("checkback_" in changes) == touches_ours, changes
+
+
+class Pg8000Database(SqlAlchemyDatabase):
+    def create_engine(self, url):
+        return create_engine(url.set(drivername="postgresql+pg8000"), connect_args={"ssl_context": False}, **POOL)
 
 
 class AsyncSqlAlchemyDatabase(SqlAlchemyDatabase):

@@ -3,51 +3,53 @@
 All keys are optional. Only consumers use `BROKER`.
 """
 
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar
+from uuid import uuid4
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
-from django.utils.encoding import force_str
+from django.db import connections, transaction
+from django.utils.module_loading import autodiscover_modules
 
-from .. import Message, Publisher, SetupError
-from .._message import Body
-from .._sql import Isolation, is_read
+from .. import BatchHandler, Inbox, Message, Publisher, SetupError
+from .._coroutines import run_sync
+from .._database import Call
+from .._inbox import DEFAULT_TIMEOUT_S
+from .._message import Body, encode
+from .._sql import Isolation
 
-__all__ = ["handler", "publish"]
+__all__ = ["deliver", "handler", "publish"]
 
-_HandlerT = TypeVar("_HandlerT", bound=Callable[[Message], object])
+_HandlerT = TypeVar("_HandlerT", bound=Callable[[Any], object])
 
 
 @dataclass(frozen=True)
 class _Handler:
-    function: Callable[[Message], object]
+    function: Callable[[Any], object]
     using: str | Callable[[Message], str] | None
     isolation: Isolation | None
-    timeout_s: float | None
-    at_least_once: tuple[str, ...]
+    timeout_s: float
+    batch_size: int | None
 
-    def run(self, inbox_connection: Any, message: Message) -> object:
-        with ExitStack() as stack:
-            for alias in set(connections) - {inbox_connection.alias, *self.at_least_once}:
-                stack.enter_context(connections[alias].execute_wrapper(partial(_reject_write, inbox_connection.alias)))
-            return self.function(message)
+    def inbox(self, group: str, begin: Callable[[str], Any], isolation: Isolation | None) -> Inbox[Any]:
+        using = self.using or _settings()["DATABASE"]
+        if callable(using):
+            begins = {alias: partial(begin, alias) for alias in connections}
+            return Inbox(begins, group, shard=using, isolation=isolation, timeout_s=self.timeout_s)
+        if using not in connections:
+            raise ImproperlyConfigured(f"the handler {self.function.__name__} uses the unknown database {using!r}")
+        return Inbox(partial(begin, using), group, isolation=isolation, timeout_s=self.timeout_s)
 
-
-def _reject_write(inbox_alias: str, execute: Any, sql: Any, parameters: Any, many: bool, context: Any) -> Any:
-    alias = context["connection"].alias
-    if not is_read(sql.as_string(context["connection"].connection) if hasattr(sql, "as_string") else force_str(sql)):
-        raise SetupError(
-            f"the handler writes to {alias!r}, but its inbox is in {inbox_alias!r}: add `.using({inbox_alias!r})`, "
-            f"or pass `at_least_once=[{alias!r}]` to `@handler` if that write may be repeated"
-        )
-    return execute(sql, parameters, many, context)
+    def batch_handler(self) -> BatchHandler[Any, object]:
+        if self.batch_size is None:
+            return BatchHandler(lambda _, messages: self.function(messages[0]), size=1)
+        return BatchHandler(lambda _, messages: self.function(messages), self.batch_size)
 
 
 _DEFAULTS = {"GROUP": "default", "BROKER": None, "DATABASE": "default"}
@@ -93,24 +95,51 @@ def handler(
     group: str,
     using: str | Callable[[Message], str] | None = None,
     isolation: Isolation | None = None,
-    timeout_s: float | None = None,
-    at_least_once: Iterable[str] = (),
+    timeout_s: float = DEFAULT_TIMEOUT_S,
+    batch_size: int | None = None,
 ) -> Callable[[_HandlerT], _HandlerT]:
     """Registers `function(message)` of an app's `handlers.py`. `checkback_consume GROUP` runs it in `atomic()`.
 
-    `using` is an alias, or a function that chooses it from the message alone. A write to another alias is rejected,
-    unless `at_least_once` lists it. `Inbox` explains the other options.
+    `using` is an alias, or a function that chooses it from the message alone. A write to another alias may happen
+    twice. With `batch_size`, the function gets a list, as a `BatchHandler` does. `Inbox` explains the other options.
     """
 
     def register(function: _HandlerT) -> _HandlerT:
         if iscoroutinefunction(function):
             raise ImproperlyConfigured(f"remove `async` from the handler of {topic}: `atomic()` is synchronous")
-        entry = _Handler(function, using, isolation, timeout_s, tuple(at_least_once))
+        entry = _Handler(function, using, isolation, timeout_s, batch_size)
         if _handlers_by_group.setdefault(group, {}).setdefault(topic, entry) != entry:
             raise ImproperlyConfigured(f"group {group} has two handlers for {topic}: give each its own group")
         return function
 
     return register
+
+
+def deliver(topic: str, body: Body, *, group: str, id: str | None = None, **fields: Any) -> bool:
+    """Passes a message through the inbox to its handler, for a test. It needs no broker, and works in a `TestCase`.
+
+    Returns False if the inbox has skipped the message, because one with this `id` and content came before. `fields` are
+    those of `Message`. Raises the handler's exception, after its rollback.
+    """
+    found = _handlers(group).get(topic)
+    if not found:
+        raise ImproperlyConfigured(f"group {group} has no handler for {topic}")
+    message = Message(id or uuid4().hex, topic, encode(body), **fields)
+    # A test's transaction has begun, so its isolation is fixed. Its database need not be durable.
+    entry = found.inbox(group, _atomic, isolation=None)._entry(message)
+    function = found.batch_handler().function
+    return run_sync(entry.database.commit_once(Call(), [entry.row], lambda own: function(own, [message])))
+
+
+@contextmanager
+def _atomic(alias: str) -> Iterator[Any]:
+    with transaction.atomic(alias):
+        yield connections[alias]
+
+
+def _handlers(group: str) -> dict[str, _Handler]:
+    autodiscover_modules("handlers")
+    return _handlers_by_group.get(group, {})
 
 
 def _settings() -> dict[str, Any]:

@@ -1,25 +1,40 @@
-"""Only `checkback_consume` imports this module."""
+"""The driver's consumer names its handler's options in SHOP_HANDLER. The shop's tests use `ship_order`."""
 
+import json
 import os
 import threading
+from dataclasses import dataclass
 
-import checkback.django
 from checkback._coroutines import run_sync
+from checkback.django import handler, publish
 from django.db import connection
-from protocol import obey_test_property, read_commands, report_deliveries
+from protocol import PlannedError, add_effects, read_commands, report_deliveries
+
+
+@dataclass
+class Paid:
+    order: int
+
+
+@handler("ORDER_PAID", group="tests")
+def ship_order(message):
+    paid = message.decode(Paid)
+    publish("ORDER_SHIPPED", paid)
+    if paid.order < 0:
+        raise PlannedError
 
 
 async def execute(statement):
-    return connection.cursor().execute(statement)
+    cursor = connection.cursor()
+    cursor.execute(statement)
+    return cursor
 
 
-@checkback.django.handler(
-    os.environ["SHOP_TOPIC"], group=os.environ["SHOP_CONSUMER_GROUP"], isolation=os.environ["SHOP_ISOLATION"] or None
-)
-def add_effect(message):
-    run_sync(obey_test_property(message, is_async=False, execute=execute))
-    connection.cursor().execute("INSERT INTO effects VALUES (%s)", [message.body.decode()])
+def add_all(received):
+    run_sync(add_effects(received if isinstance(received, list) else [received], is_async=False, execute=execute))
 
 
-report_deliveries()
-threading.Thread(target=read_commands, args=[lambda *_: None], daemon=True).start()
+if "SHOP_HANDLER" in os.environ:
+    handler(os.environ["SHOP_TOPIC"], **json.loads(os.environ["SHOP_HANDLER"]))(add_all)
+    report_deliveries()
+    threading.Thread(target=read_commands, args=[lambda *_: None], daemon=True).start()

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from checkback.django import publish
+from checkback.django import deliver, publish
 from checkback.testing import published
 from django.db import connection
 from django.db.transaction import atomic
@@ -11,7 +11,7 @@ from protocol import PlannedError
 
 
 class OrderTest(TestCase):
-    """Each test expects only its own messages, so it also shows that the other one left none."""
+    """Each test expects only its own messages, so it also shows that the others left none."""
 
     def test_message_is_in_the_outbox(self):
         with atomic():
@@ -25,3 +25,13 @@ class OrderTest(TestCase):
             publish("ORDER_PAID", "undone")
             raise PlannedError
         self.assertEqual([message.body for message in published(connection)], [b"kept"])
+
+    def test_duplicate_has_no_effect(self):
+        results = [deliver("ORDER_PAID", {"order": 7}, group="tests", id="first") for _ in range(2)]
+        self.assertEqual(results, [True, False])
+        self.assertEqual([message.body for message in published(connection)], [b'{"order":7}'])
+
+    def test_failed_handler_leaves_no_row(self):
+        for _ in range(2):
+            self.assertRaises(PlannedError, deliver, "ORDER_PAID", {"order": -1}, group="tests", id="first")
+        self.assertEqual(published(connection), [])

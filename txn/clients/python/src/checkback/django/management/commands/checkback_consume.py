@@ -4,18 +4,14 @@ import signal
 from argparse import ArgumentParser
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
-from django.db import connections, transaction
-from django.utils.module_loading import autodiscover_modules
+from django.db import connections
 
-from checkback import CheckbackError, Consumer, Inbox, Message
-from checkback._database import Database
-from checkback._django import require_psycopg
-from checkback.django import _Handler, _handlers_by_group, _settings
+from checkback import CheckbackError, Consumer, Inbox
+from checkback.django import _atomic, _Handler, _handlers, _settings
 
 
 class Command(BaseCommand):
@@ -28,8 +24,7 @@ class Command(BaseCommand):
         parser.add_argument("--invisible-s", type=float, default=30, help="seconds until a failed message comes again")
 
     def handle(self, group: str, **options: Any) -> None:
-        autodiscover_modules("handlers")
-        handlers = _handlers_by_group.get(group)
+        handlers = _handlers(group)
         if not handlers:
             raise CommandError(f"no installed app's handlers.py has `@checkback.django.handler(..., group={group!r})`")
         # Unlike an Event, this queue is safe in a signal handler.
@@ -39,7 +34,7 @@ class Command(BaseCommand):
         try:
             consumer = Consumer(
                 _GroupInbox(group, handlers),
-                {topic: handler.run for topic, handler in handlers.items()},
+                {topic: handler.batch_handler() for topic, handler in handlers.items()},
                 broker=_settings()["BROKER"],
                 concurrency=options["concurrency"],
                 ordered=options["ordered"],
@@ -57,28 +52,18 @@ class _GroupInbox(Inbox[Any]):
     """Gives each topic the database and the options of its handler."""
 
     def __init__(self, group: str, handlers: dict[str, _Handler]) -> None:
-        super().__init__(partial(_begin, _settings()["DATABASE"]), group)
-        self._inboxes = {topic: _inbox(group, handler) for topic, handler in handlers.items()}
+        self.group = group
+        self._inboxes = {topic: handler.inbox(group, _begin, handler.isolation) for topic, handler in handlers.items()}
 
-    def _database(self, message: Message) -> Database:
-        return self._inboxes[message.topic]._database(message)
-
-
-def _inbox(group: str, handler: _Handler) -> Inbox[Any]:
-    using = handler.using or _settings()["DATABASE"]
-    if callable(using):
-        begins = {alias: partial(_begin, alias) for alias in connections}
-        return Inbox(begins, group, shard=using, isolation=handler.isolation, timeout_s=handler.timeout_s)
-    require_psycopg(connections[using])
-    return Inbox(partial(_begin, using), group, isolation=handler.isolation, timeout_s=handler.timeout_s)
+    def _of_topic(self, topic: str) -> Inbox[Any]:
+        return self._inboxes[topic]
 
 
 @contextmanager
 def _begin(alias: str) -> Iterator[Any]:
     """A thread keeps its connections until an error. Django's default CONN_MAX_AGE would connect twice a message."""
-    connection = connections[alias]
     try:
-        with transaction.atomic(alias):
+        with _atomic(alias) as connection:
             yield connection
     except BaseException:
         connections.close_all()
