@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Row is the result of a query for one row. Without a row, Scan returns an error that matches [sql.ErrNoRows].
+// Row is one row of the result of a query.
 type Row interface {
 	Scan(destinations ...any) error
 }
@@ -18,17 +18,23 @@ type Row interface {
 type TxAdapter interface {
 	// Exec runs a statement and returns the number of rows that it changed.
 	Exec(ctx context.Context, query string, args ...any) (int64, error)
-	QueryRow(ctx context.Context, query string, args ...any) Row
+	// Query calls each for every row, and stops at its first error.
+	Query(ctx context.Context, query string, args []any, each func(Row) error) error
+}
+
+// TxOptions describes a transaction of an inbox.
+type TxOptions struct {
+	Isolation sql.IsolationLevel
+	// AfterEnd is a statement that must run on the connection after the transaction. Only MySQL has one.
+	AfterEnd string
 }
 
 // DBAdapter is a connection pool of a database library whose transactions have the type T.
 type DBAdapter[T any] interface {
-	// Transact runs body in a new transaction, and commits unless body fails or panics. On MySQL it must discard the
-	// connection after a failure, because the inbox may kill its session.
-	Transact(ctx context.Context, isolation sql.IsolationLevel, body func(T, TxAdapter) error) error
+	// Transact runs body in a new transaction, and commits unless body fails or panics.
+	Transact(ctx context.Context, options TxOptions, body func(T, TxAdapter) error) error
 	// DiscardIdle closes the pool's idle connections.
 	DiscardIdle()
-	QueryRow(ctx context.Context, query string, args ...any) Row
 }
 
 type sqlTx struct{ tx *sql.Tx }
@@ -41,33 +47,63 @@ func (t sqlTx) Exec(ctx context.Context, query string, args ...any) (int64, erro
 	return result.RowsAffected()
 }
 
-func (t sqlTx) QueryRow(ctx context.Context, query string, args ...any) Row {
-	return t.tx.QueryRowContext(ctx, query, args...)
+func (t sqlTx) Query(ctx context.Context, query string, args []any, each func(Row) error) error {
+	rows, err := t.tx.QueryContext(ctx, query, args...)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		if err := each(rows); err != nil {
+			return err
+		}
+	}
+	return rows.Err()
 }
 
 // NewSQLAdapter adapts a library on top of database/sql, such as GORM. wrap converts a transaction to the library's type.
-func NewSQLAdapter[T any](db *sql.DB, dialect Dialect, wrap func(context.Context, *sql.Tx) T) DBAdapter[T] {
-	return sqlDB[T]{db, dialect, wrap}
+func NewSQLAdapter[T any](db *sql.DB, wrap func(context.Context, *sql.Tx) T) DBAdapter[T] {
+	return sqlDB[T]{db, wrap}
 }
 
 type sqlDB[T any] struct {
-	db      *sql.DB
-	dialect Dialect
-	wrap    func(context.Context, *sql.Tx) T
+	db   *sql.DB
+	wrap func(context.Context, *sql.Tx) T
 }
 
-func (d sqlDB[T]) Transact(ctx context.Context, isolation sql.IsolationLevel, body func(T, TxAdapter) error) error {
-	if d.dialect != MySQL {
-		return d.transact(ctx, d.db.BeginTx, isolation, body)
+func (d sqlDB[T]) Transact(ctx context.Context, options TxOptions, body func(T, TxAdapter) error) error {
+	if options.AfterEnd == "" {
+		return d.transact(ctx, d.db.BeginTx, options, body)
 	}
+	conn, err := d.db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	// A handler that never returns must not keep its place in the pool.
+	stop := context.AfterFunc(ctx, func() { discard(conn) })
+	defer func() {
+		stop()
+		// After a cancellation, the rollback may still be pending, and turning autocommit on would commit.
+		for _, statement := range []string{"SET autocommit = @checkback_autocommit", options.AfterEnd} {
+			if ctx.Err() != nil {
+				discard(conn)
+			} else if _, err := conn.ExecContext(ctx, statement); err != nil {
+				discard(conn)
+			}
+		}
+		_ = conn.Close()
+	}()
 	// A deadlock ends MySQL's transaction. With autocommit on, each later statement of body would commit at once.
-	return withoutAutocommit(ctx, d.db, func(conn *sql.Conn) error { return d.transact(ctx, conn.BeginTx, isolation, body) })
+	if _, err := conn.ExecContext(ctx, "SET @checkback_autocommit = @@autocommit, autocommit = 0"); err != nil {
+		return err
+	}
+	return d.transact(ctx, conn.BeginTx, options, body)
 }
 
 type beginFunc func(context.Context, *sql.TxOptions) (*sql.Tx, error)
 
-func (d sqlDB[T]) transact(ctx context.Context, begin beginFunc, isolation sql.IsolationLevel, body func(T, TxAdapter) error) error {
-	tx, err := begin(ctx, &sql.TxOptions{Isolation: isolation})
+func (d sqlDB[T]) transact(ctx context.Context, begin beginFunc, options TxOptions, body func(T, TxAdapter) error) error {
+	tx, err := begin(ctx, &sql.TxOptions{Isolation: options.Isolation})
 	if err != nil {
 		return err
 	}
@@ -76,35 +112,6 @@ func (d sqlDB[T]) transact(ctx context.Context, begin beginFunc, isolation sql.I
 		return err
 	}
 	return tx.Commit()
-}
-
-// withoutAutocommit runs body on a MySQL connection with autocommit off. After a failure it discards the connection:
-// the rollback may still be pending, and turning autocommit on would commit.
-func withoutAutocommit(ctx context.Context, db *sql.DB, body func(*sql.Conn) error) error {
-	conn, err := db.Conn(ctx)
-	if err != nil {
-		return err
-	}
-	isReusable := false
-	defer func() {
-		if !isReusable {
-			discard(conn)
-		}
-		_ = conn.Close()
-	}()
-	var original string
-	if err := conn.QueryRowContext(ctx, "SELECT IF(@@autocommit, 'ON', 'OFF')").Scan(&original); err != nil {
-		return err
-	}
-	if _, err := conn.ExecContext(ctx, "SET autocommit = OFF"); err != nil {
-		return err
-	}
-	if err := body(conn); err != nil {
-		return err
-	}
-	_, err = conn.ExecContext(ctx, "SET autocommit = "+original)
-	isReusable = err == nil
-	return nil
 }
 
 // discard closes conn instead of returning it to the pool.
@@ -124,8 +131,4 @@ func (d sqlDB[T]) DiscardIdle() {
 		}
 		cancel()
 	}
-}
-
-func (d sqlDB[T]) QueryRow(ctx context.Context, query string, args ...any) Row {
-	return d.db.QueryRowContext(ctx, query, args...)
 }

@@ -66,7 +66,7 @@ func TestUnsetSettingComesFromTheEnvironment(t *testing.T) {
 
 func TestInvisibleDurationThatCannotWorkIsRejected(t *testing.T) {
 	inbox := checkback.NewInbox(nil, checkback.MySQL, checkback.InboxConfig{Group: "points"})
-	for _, duration := range []time.Duration{30, 12 * time.Hour} {
+	for _, duration := range []time.Duration{30, 13 * time.Hour} {
 		_, err := checkback.NewConsumer(t.Context(), inbox, checkback.ConsumerConfig{Topic: "PAID", InvisibleDuration: duration})
 		wantError(t, err, "InvisibleDuration must be")
 	}
@@ -74,9 +74,8 @@ func TestInvisibleDurationThatCannotWorkIsRejected(t *testing.T) {
 
 func TestInboxOptionThatCannotApplyIsRejectedAtTheStart(t *testing.T) {
 	for text, config := range map[string]checkback.InboxConfig{
-		"Isolation must be":         {Group: "points", Isolation: sql.LevelLinearizable},
-		"Timeout must be":           {Group: "points", Timeout: 30},
-		"InvisibleDuration must be": {Group: "points", Timeout: time.Hour},
+		"Isolation must be": {Group: "points", Isolation: sql.LevelLinearizable},
+		"Timeout must be":   {Group: "points", Timeout: 30},
 	} {
 		inbox := checkback.NewInbox(nil, checkback.MySQL, config)
 		_, err := checkback.NewConsumer(t.Context(), inbox, checkback.ConsumerConfig{Topic: "PAID"})

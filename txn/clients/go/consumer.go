@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -24,16 +25,18 @@ const (
 	longPollDuration = 2 * time.Second
 	// receiveBackoff keeps a worker from spinning while the broker is down.
 	receiveBackoff = time.Second
-	// outageBackoff is the pause between two tries while the database is unavailable.
-	outageBackoff = time.Second
+	// receiveTarget is the time in which a worker should handle the messages of one receive, so slow handlers share a backlog.
+	receiveTarget = 100 * time.Millisecond
+	// maxQueueTime is the time after which a message behind a slow handler returns to the broker, where another worker may be free.
+	maxQueueTime = time.Second
+	// maxBatchSize is the most messages that the broker returns for one receive.
+	maxBatchSize = 32
 	// orderedRetryDelay is the time after which an ordered consumer gets a failed message again.
 	orderedRetryDelay = time.Second
 	// heartbeatInterval keeps the consumer in the broker's list of the group's members.
 	heartbeatInterval = 10 * time.Second
-	// renewalMargin keeps a message invisible beyond a handler's timeout, so that it can still be renewed.
-	renewalMargin = 5 * time.Second
 	// maxInvisibleDuration keeps a receive within the broker's limit.
-	maxInvisibleDuration = 12*time.Hour - renewalMargin
+	maxInvisibleDuration = 12 * time.Hour
 )
 
 // ConsumerConfig describes a [Consumer]. Topic is required. The group is that of the inbox.
@@ -48,12 +51,14 @@ type ConsumerConfig struct {
 	// Ordered handles the messages of each queue one after another. A failed message comes again every second without
 	// limit, and its queue waits. All consumers of a group must agree on this setting.
 	Ordered bool
-	// InvisibleDuration is the timeout of a handler, and the time after which the broker delivers a failed message
-	// again. The default is 30 seconds.
+	// InvisibleDuration is the time after which the broker delivers a message again after a failure or a crash.
+	// The default is 30 seconds.
 	InvisibleDuration time.Duration
+	// BatchSize is the most messages that a handler of [Consumer.RunBatches] gets at once. The default and the limit are 32.
+	BatchSize int
 	// Logger gets failed receives, handlers and acknowledgements. The default is [slog.Default].
 	Logger *slog.Logger
-	// AfterDelivery optionally gets the last result of [Inbox.Handle] in each delivery, for example for metrics.
+	// AfterDelivery optionally gets the result of each delivery that reached the inbox, for example for metrics.
 	// It is called concurrently.
 	AfterDelivery func(delivery Delivery, duplicate bool, err error)
 }
@@ -76,6 +81,7 @@ func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerCon
 	config.Tags = cmp.Or(strings.TrimSpace(config.Tags), "*")
 	config.Concurrency = cmp.Or(config.Concurrency, defaultConcurrency)
 	config.InvisibleDuration = cmp.Or(config.InvisibleDuration, defaultInvisibleDuration)
+	config.BatchSize = cmp.Or(config.BatchSize, maxBatchSize)
 	config.Logger = cmp.Or(config.Logger, slog.Default()).With("group", inbox.group(), "topic", config.Topic)
 	consumer := &Consumer[T]{group: &wire.Resource{Name: inbox.group()}, inbox: inbox, config: config}
 	// fmt cannot mask a secret in an unexported field, so the consumer keeps none.
@@ -93,12 +99,12 @@ func (c *Consumer[T]) connect(ctx context.Context, broker Broker) (err error) {
 	if c.config.Concurrency < 0 || c.config.InvisibleDuration < time.Second || c.config.InvisibleDuration > maxInvisibleDuration {
 		return fmt.Errorf("Concurrency must not be negative, and InvisibleDuration must be from 1s to %s", maxInvisibleDuration)
 	}
+	if c.config.BatchSize < 0 || c.config.BatchSize > maxBatchSize {
+		return fmt.Errorf("BatchSize must be from 1 to %d", maxBatchSize)
+	}
 	for _, shard := range c.inbox.shards {
 		if err := shard.config.validate(shard.dialect); err != nil {
 			return err
-		}
-		if shard.config.Timeout > c.config.InvisibleDuration {
-			return fmt.Errorf("InvisibleDuration must be at least the inbox's Timeout of %s", shard.config.Timeout)
 		}
 	}
 	if c.transport, err = newTransport(broker); err != nil {
@@ -112,7 +118,7 @@ func (c *Consumer[T]) connect(ctx context.Context, broker Broker) (err error) {
 	if c.hasJoined {
 		return nil
 	}
-	if !isBrokerOutage(err) {
+	if !isBrokerOutage(err) || c.transport.hasRejectedCertificate.Load() {
 		return errors.Join(err, c.disconnect())
 	}
 	c.config.Logger.Warn("checkback: consumer starts without the broker", "error", err)
@@ -138,6 +144,16 @@ func (c *Consumer[T]) joinWhenAvailable(ctx context.Context) {
 // A message whose handler keeps failing becomes a dead letter after the group's retries, unless the consumer is ordered.
 // While the database is unavailable, the workers return their messages and wait. Neither that nor a stop uses a retry.
 func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
+	c.run(ctx, &dispatcher[T]{inbox: c.inbox, handler: handler.asBatchHandler(), batchSize: 1, config: c.config})
+}
+
+// RunBatches is [Consumer.Run] for a handler that gets several messages in one transaction. It does not wait for a full batch.
+// A batch that fails is rolled back and split, so only a message that fails alone uses a retry.
+func (c *Consumer[T]) RunBatches(ctx context.Context, handler BatchHandler[T]) {
+	c.run(ctx, &dispatcher[T]{inbox: c.inbox, handler: handler, batchSize: c.config.BatchSize, config: c.config})
+}
+
+func (c *Consumer[T]) run(ctx context.Context, dispatcher *dispatcher[T]) {
 	if !c.hasJoined {
 		c.joinWhenAvailable(ctx)
 	}
@@ -146,11 +162,7 @@ func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
 		workers.Add(1)
 		go func() {
 			defer workers.Done()
-			for ctx.Err() == nil {
-				for _, message := range c.receive(ctx) {
-					c.deliver(ctx, message, handler)
-				}
-			}
+			c.work(ctx, dispatcher)
 		}()
 	}
 	for sleep(ctx, heartbeatInterval) {
@@ -181,8 +193,26 @@ func (c *Consumer[T]) heartbeat(ctx context.Context) error {
 	return c.transport.callWithHeaders(ctx, "Heartbeat", longRequestTimeout, headers, request, &wire.HeartbeatResponse{})
 }
 
-// receive takes one message at most, because the invisible time of a second one would pass while it waits.
-func (c *Consumer[T]) receive(ctx context.Context) []*wire.Message {
+func (c *Consumer[T]) work(ctx context.Context, dispatcher *dispatcher[T]) {
+	for count := 1; ctx.Err() == nil; {
+		// Another consumer of the group may still reach the database.
+		if !dispatcher.hasDatabase() {
+			sleep(ctx, receiveTarget)
+			continue
+		}
+		if dispatcher.batchSize > 1 {
+			count = dispatcher.batchSize
+		}
+		if messages := c.receive(ctx, count); len(messages) > 0 {
+			began := time.Now()
+			c.deliver(ctx, dispatcher, messages)
+			fitting := int(time.Duration(len(messages)) * receiveTarget / max(time.Since(began), 1))
+			count = max(1, min(fitting, 2*len(messages), maxBatchSize))
+		}
+	}
+}
+
+func (c *Consumer[T]) receive(ctx context.Context, count int) []*wire.Message {
 	// Without this, the broker would start a new group at the end of each queue.
 	headers := []string{"x-checkback-consume-from", "first"}
 	if c.config.Ordered {
@@ -193,8 +223,8 @@ func (c *Consumer[T]) receive(ctx context.Context) []*wire.Message {
 		Group:              c.group,
 		MessageQueue:       &wire.MessageQueue{Topic: &wire.Resource{Name: c.config.Topic}, Id: -1},
 		FilterExpression:   &wire.FilterExpression{Type: wire.FilterType_TAG, Expression: c.config.Tags},
-		BatchSize:          1,
-		InvisibleDuration:  durationpb.New(c.config.InvisibleDuration + renewalMargin),
+		BatchSize:          int32(count),
+		InvisibleDuration:  durationpb.New(c.config.InvisibleDuration),
 		LongPollingTimeout: durationpb.New(longPollDuration),
 	}, headers...)
 	if err != nil && ctx.Err() == nil {
@@ -204,64 +234,119 @@ func (c *Consumer[T]) receive(ctx context.Context) []*wire.Message {
 	return messages
 }
 
-func (c *Consumer[T]) deliver(ctx context.Context, message *wire.Message, handler Handler[T]) {
-	if ctx.Err() != nil {
-		c.hide(message, outageBackoff, true)
-		return
-	}
-	duplicate, err := c.handle(ctx, message, handler)
-	if err != nil && !errors.Is(err, ErrDatabaseUnavailable) && !c.config.Ordered {
-		// The connection may have died in the handler or the commit. Only another try tells that from a bad message.
-		c.config.Logger.Warn("checkback: message failed and is tried again at once", "error", err)
-		c.hide(message, c.config.InvisibleDuration+renewalMargin, false)
-		duplicate, err = c.handle(ctx, message, handler)
-	}
-	// This comes before the acknowledgement, so that an ordered consumer reports in order.
-	if c.config.AfterDelivery != nil {
-		c.config.AfterDelivery(newDelivery(message), duplicate, err)
-	}
-	system := message.GetSystemProperties()
-	switch {
-	case err == nil:
-		c.acknowledge(message)
-	case errors.Is(err, ErrDatabaseUnavailable):
-		c.config.Logger.Warn("checkback: message waits for the database", "error", err)
-		// Return the message, because another consumer may still reach the database. This worker receives nothing until its
-		// own connection works again.
-		c.hide(message, outageBackoff, true)
-		for sleep(ctx, outageBackoff) && !c.inbox.isAnyShardAvailable(ctx) {
+// lease is a received message. While it is suspended, its expiry uses no attempt.
+type lease[T any] struct {
+	task[T]
+	system      *wire.SystemProperties
+	isSuspended bool
+	isSettled   bool
+}
+
+func (c *Consumer[T]) deliver(ctx context.Context, dispatcher *dispatcher[T], messages []*wire.Message) {
+	// A message that has come again may be one that kills the process. It runs alone while the others of its kind are
+	// suspended, so that they do not become dead letters with it.
+	var all, fresh, repeated []*lease[T]
+	for _, message := range messages {
+		system := message.GetSystemProperties()
+		l := &lease[T]{task: task[T]{delivery: newDelivery(message), queue: system.GetQueueId(), returnDelay: time.Second}, system: system}
+		all = append(all, l)
+		if l.delivery.Attempt > 1 && !c.config.Ordered && len(messages) > 1 {
+			repeated = append(repeated, l)
+		} else {
+			fresh = append(fresh, l)
 		}
-	case c.config.Ordered:
-		c.config.Logger.Error("checkback: message was not handled, and its queue waits",
-			"queue", system.GetQueueId(), "offset", system.GetQueueOffset(), "error", err)
-		c.hide(message, orderedRetryDelay, true)
-	default:
-		c.config.Logger.Error("checkback: message was not handled", "attempt", system.GetDeliveryAttempt(), "error", err)
-		c.hide(message, c.config.InvisibleDuration, false)
+	}
+	forEach(repeated, func(l *lease[T]) { c.hide(l, c.config.InvisibleDuration, true) })
+	// A change of the invisible time replaces the receipt handle, so only one goroutine at a time may use a lease.
+	var mutex sync.Mutex
+	renewing, stopRenewing := context.WithCancel(context.Background())
+	defer stopRenewing()
+	go c.renew(renewing, all, &mutex)
+	withdrawal := time.AfterFunc(maxQueueTime, func() { c.withdraw(all[1:], &mutex) })
+	defer withdrawal.Stop()
+	for _, part := range append([][]*lease[T]{fresh}, slices.Collect(slices.Chunk(repeated, 1))...) {
+		var tasks []*task[T]
+		mutex.Lock()
+		for _, l := range part {
+			if l.isSuspended && !l.isSettled {
+				c.hide(l, c.config.InvisibleDuration, false)
+			}
+			tasks = append(tasks, &l.task)
+		}
+		mutex.Unlock()
+		dispatcher.deliver(ctx, tasks)
+		mutex.Lock()
+		c.settle(slices.DeleteFunc(slices.Clone(part), func(l *lease[T]) bool { return l.isSettled }))
+		mutex.Unlock()
 	}
 }
 
-// handle lets the handler finish after ctx is cancelled.
-func (c *Consumer[T]) handle(ctx context.Context, message *wire.Message, handler Handler[T]) (bool, error) {
-	delivery := newDelivery(message)
-	// A retry may come from a member of the group that had other tags.
-	if !selectsTag(c.config.Tags, delivery.Tag) {
-		return false, fmt.Errorf("checkback: message %s has the tag %q, but this consumer subscribes to %q: "+
-			"run a consumer of the group with that tag", delivery.ID, delivery.Tag, c.config.Tags)
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.config.InvisibleDuration)
-	defer cancel()
-	return c.inbox.Handle(ctx, delivery, handler)
+func (c *Consumer[T]) withdraw(leases []*lease[T], mutex *sync.Mutex) {
+	mutex.Lock()
+	defer mutex.Unlock()
+	forEach(leases, func(l *lease[T]) {
+		if !l.isSettled && l.turn.CompareAndSwap(turnWaiting, turnWithdrawn) {
+			l.isSettled = true
+			c.hide(l, maxQueueTime, true)
+		}
+	})
 }
 
-// hide makes the message invisible for duration from now. With suspend, the redelivery does not count as a retry.
-func (c *Consumer[T]) hide(message *wire.Message, duration time.Duration, suspend bool) {
-	system := message.GetSystemProperties()
+func (c *Consumer[T]) renew(ctx context.Context, leases []*lease[T], mutex *sync.Mutex) {
+	for sleep(ctx, c.config.InvisibleDuration/3) {
+		mutex.Lock()
+		forEach(leases, func(l *lease[T]) {
+			if !l.isSettled {
+				c.hide(l, c.config.InvisibleDuration, l.isSuspended)
+			}
+		})
+		mutex.Unlock()
+	}
+}
+
+func (c *Consumer[T]) settle(leases []*lease[T]) {
+	request := &wire.AckMessageRequest{Group: c.group, Topic: &wire.Resource{Name: c.config.Topic}}
+	var returned []*lease[T]
+	for _, l := range leases {
+		l.isSettled = true
+		if l.outcome == outcomeHandled || l.outcome == outcomeDuplicate {
+			request.Entries = append(request.Entries, &wire.AckMessageEntry{MessageId: l.delivery.ID, ReceiptHandle: l.system.GetReceiptHandle()})
+		} else {
+			returned = append(returned, l)
+		}
+		// This comes before the acknowledgement, so that an ordered consumer reports in order.
+		if c.config.AfterDelivery != nil && (l.outcome != outcomePostponed || l.err != nil) {
+			c.config.AfterDelivery(l.delivery, l.outcome == outcomeDuplicate, l.err)
+		}
+	}
+	if len(request.Entries) > 0 {
+		if err := c.transport.call(context.Background(), "AckMessage", requestTimeout, request, &wire.AckMessageResponse{}); err != nil {
+			c.config.Logger.Warn("checkback: acknowledgement failed", "error", err)
+		}
+	}
+	forEach(returned, func(l *lease[T]) {
+		if l.outcome == outcomePostponed {
+			c.hide(l, l.returnDelay, true)
+			return
+		}
+		c.config.Logger.Error("checkback: message was not handled", "id", l.delivery.ID, "attempt", l.delivery.Attempt,
+			"queue", l.queue, "offset", l.system.GetQueueOffset(), "error", l.err)
+		if c.config.Ordered {
+			c.hide(l, orderedRetryDelay, true)
+		} else {
+			c.hide(l, c.config.InvisibleDuration, false)
+		}
+	})
+}
+
+// hide makes the message invisible for duration from now.
+func (c *Consumer[T]) hide(l *lease[T], duration time.Duration, suspend bool) {
+	l.isSuspended = suspend
 	request := &wire.ChangeInvisibleDurationRequest{
 		Group:             c.group,
-		Topic:             message.Topic,
-		MessageId:         system.GetMessageId(),
-		ReceiptHandle:     system.GetReceiptHandle(),
+		Topic:             &wire.Resource{Name: c.config.Topic},
+		MessageId:         l.delivery.ID,
+		ReceiptHandle:     l.system.GetReceiptHandle(),
 		InvisibleDuration: durationpb.New(duration),
 		Suspend:           &suspend,
 	}
@@ -270,16 +355,20 @@ func (c *Consumer[T]) hide(message *wire.Message, duration time.Duration, suspen
 		c.config.Logger.Warn("checkback: invisible duration was not changed", "id", request.MessageId, "error", err)
 		return
 	}
-	system.ReceiptHandle = &response.ReceiptHandle
+	l.system.ReceiptHandle = &response.ReceiptHandle
 }
 
-func (c *Consumer[T]) acknowledge(message *wire.Message) {
-	system := message.GetSystemProperties()
-	entry := &wire.AckMessageEntry{MessageId: system.GetMessageId(), ReceiptHandle: system.GetReceiptHandle()}
-	request := &wire.AckMessageRequest{Group: c.group, Topic: message.Topic, Entries: []*wire.AckMessageEntry{entry}}
-	if err := c.transport.call(context.Background(), "AckMessage", requestTimeout, request, &wire.AckMessageResponse{}); err != nil {
-		c.config.Logger.Warn("checkback: acknowledgement failed", "id", entry.MessageId, "error", err)
+// forEach calls action concurrently, and waits for all calls.
+func forEach[E any](elements []E, action func(E)) {
+	var calls sync.WaitGroup
+	for _, element := range elements {
+		calls.Add(1)
+		go func() {
+			defer calls.Done()
+			action(element)
+		}()
 	}
+	calls.Wait()
 }
 
 // sleep returns false if ctx is cancelled first.

@@ -1,183 +1,317 @@
-// One database of an inbox: time limits, outages, and the sessions that lost connections leave on the server.
+// The inbox's algorithm in one database: check, commit and confirm, as docs/reference/sql-contract.md describes them.
 
 package checkback
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
-	"sync"
+	"slices"
 	"sync/atomic"
 	"time"
 )
 
 const (
 	// stepTimeout limits the inbox's own statements before a handler, and those after it.
-	stepTimeout = 10 * time.Second
-	// rollbackTimeout limits the wait for a transaction whose context has ended.
-	rollbackTimeout = time.Second
-	// maxFailedSessions limits the sessions that wait to be killed. Further ones are left to the server's own timeouts.
-	maxFailedSessions = 1024
+	stepTimeout   = 10 * time.Second
+	checkInterval = 10 * time.Second
+	// standbyTimeout is the time in which a connected standby must catch up.
+	standbyTimeout = 5 * time.Second
+	// recentAge is the age below which cleanup cannot have deleted a message's inbox row, so the horizon is not queried.
+	recentAge          = time.Hour
+	maxConflictRetries = 20
+	// maxAbandonedCalls limits the goroutines that continue after their timeout. Beyond it, callers wait for theirs.
+	maxAbandonedCalls = 64
 )
 
-var errStepTimeout = fmt.Errorf("no response within %s: %w", stepTimeout, context.DeadlineExceeded)
-
-// A label is a lock by which another connection finds a session. On PostgreSQL it is a random number that lasts for
-// one transaction. On MySQL it is the connection's id.
-const (
-	postgresLabelFunction  = `pg_try_advisory_xact_lock`
-	postgresInsertLabelled = postgresInsertInbox + ` AND ` + postgresLabelFunction + `($6::bigint) IS NOT NULL` + postgresSkipDuplicate
-	postgresEndSession     = onPrimary + `SELECT pg_terminate_backend(pid) FROM pg_locks
-		WHERE locktype = 'advisory' AND ((classid::bigint << 32) | objid::bigint) = $1`
-	mysqlLabelSession = `SELECT CONNECTION_ID(), COALESCE(IS_USED_LOCK(CONCAT('%[1]s', CONNECTION_ID())),
-		GET_LOCK(CONCAT('%[1]s', CONNECTION_ID()), 0))`
+var (
+	errStepTimeout = fmt.Errorf("no response within %s: %w", stepTimeout, context.DeadlineExceeded)
+	errReadOnly    = errors.New("the server is read-only")
+	errNoStandby   = errors.New("no synchronous standby has confirmed the commit: start the standby, " +
+		"and on PostgreSQL grant pg_read_all_stats to this role")
+	errEndedEarly = errors.New("the transaction has ended early (a handler must not commit, roll back or swallow an SQL error)")
+	// errDuplicateInBatch splits a batch, because no portable statement says which rows an insert has skipped.
+	errDuplicateInBatch = errors.New("the batch has a duplicate")
 )
 
-// mysqlLockPrefix tells this process's sessions from others with the same id, for example after a failover.
-var mysqlLockPrefix = fmt.Sprintf("checkback.%016x.", rand.Uint64())
+// unavailableError is an [ErrDatabaseUnavailable] of this inbox, and not one that a handler has returned.
+type unavailableError struct {
+	error
+	// isRowLocked means that probably a slow handler of a duplicate locks the row. The next check shows an outage.
+	isRowLocked bool
+}
+
+func (e unavailableError) Unwrap() error { return e.error }
+
+// serverStatus is that of a primary. Its epoch is invalid if it has no synchronous standbys.
+type serverStatus struct {
+	epoch               sql.NullInt64
+	written, replicated int64
+	readAt              time.Time
+}
+
+// commitResult describes a commit that is not yet confirmed. epoch is that of the server before it.
+type commitResult struct {
+	isDuplicate bool
+	epoch       sql.NullInt64
+}
 
 type database[T any] struct {
 	pool    DBAdapter[T]
 	dialect Dialect
 	config  InboxConfig
-	// failedSessions has the labels of failed transactions. After a lost connection, the session may live on in the server
-	// and keep its inbox row locked, which blocks the redelivery.
-	failedSessions chan int64
-	rejectsLabels  atomic.Bool
-	// outageStart is nil while the database is available.
-	outageStart atomic.Pointer[time.Time]
+	// checked is nil after a failure.
+	checked        atomic.Pointer[serverStatus]
+	abandonedCalls atomic.Int32
+	outage         outage
 }
 
-// transact returns soon after ctx has ended, but never while body runs. It needs a goroutine, because MySQL's driver
-// ignores the context in a commit and a rollback.
-func (d *database[T]) transact(ctx context.Context, isolation sql.IsolationLevel, body func(T, TxAdapter) error) error {
-	var inBody sync.Mutex
+type transaction[T any] struct {
+	ctx     context.Context
+	user    T
+	adapter TxAdapter
+	dialect Dialect
+	// expiry cancels ctx.
+	expiry        *time.Timer
+	isInserting   atomic.Bool
+	hasRunHandler atomic.Bool
+}
+
+// check fails unless a commit would be durable, on a primary, and confirmed by its standbys.
+func (d *database[T]) check(ctx context.Context) (*serverStatus, error) {
+	var status serverStatus
+	err := d.transact(ctx, TxOptions{}, func(tx *transaction[T]) (err error) {
+		// This matches no row, but needs the table and a writable server.
+		if _, err := tx.exec("retain", parameters{"row_key": []byte{}, "born_ms": 0}); err != nil {
+			return err
+		}
+		result := ErrNotDurable
+		if err := tx.query("durable", nil, func(Row) error { result = nil; return nil }); err != nil || result != nil {
+			return cmp.Or(err, result)
+		}
+		status, err = tx.status()
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	d.checked.Store(&status)
+	return &status, nil
+}
+
+// commit inserts the rows and runs effect in one transaction. Nothing may be acknowledged before confirm.
+func (d *database[T]) commit(ctx context.Context, rows []inboxRow, effect func(context.Context, T) error) (commitResult, error) {
+	status := d.checked.Load()
+	if status == nil || time.Since(status.readAt) > checkInterval {
+		var err error
+		if status, err = d.check(ctx); err != nil {
+			return commitResult{}, err
+		}
+	}
+	end, _ := bind(d.dialect, "end")
+	for retries := 0; ; retries++ {
+		var isDuplicate bool
+		err := d.transact(ctx, TxOptions{Isolation: d.config.Isolation, AfterEnd: end}, func(tx *transaction[T]) (err error) {
+			if isDuplicate, err = tx.insert(rows, d.config.Timeout); err != nil || isDuplicate {
+				return err
+			}
+			return tx.runHandler(rows, effect, d.config.Timeout)
+		})
+		if err == nil {
+			return commitResult{isDuplicate, status.epoch}, nil
+		}
+		// A conflict is no fault of the message. Random pauses separate the rivals.
+		pause := rand.N(min(5*time.Millisecond<<retries, 500*time.Millisecond))
+		if !isConflict(err) || retries == maxConflictRetries || !sleep(ctx, pause) {
+			return commitResult{}, err
+		}
+	}
+}
+
+// confirm returns the keys of those rows that no failover can lose. A commit may report success after a rollback.
+func (d *database[T]) confirm(ctx context.Context, rows []inboxRow, commits []commitResult) (map[string]bool, error) {
+	keys := map[string]bool{}
+	err := d.transact(ctx, TxOptions{}, func(tx *transaction[T]) error {
+		err := tx.query("select", parametersOf(rows), func(row Row) error {
+			var key []byte
+			err := row.Scan(&key)
+			keys[string(key)] = true
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		first, err := tx.status()
+		for status, pause := first, time.Millisecond; err == nil; pause = min(2*pause, 200*time.Millisecond) {
+			if slices.ContainsFunc(commits, func(commit commitResult) bool { return commit.epoch != status.epoch }) {
+				return errors.New("the primary or its standbys have changed since the commit")
+			}
+			if status.replicated >= first.written {
+				return nil
+			}
+			if time.Since(first.readAt) > standbyTimeout || !sleep(tx.ctx, pause) {
+				return errNoStandby
+			}
+			status, err = tx.status()
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return keys, nil
+}
+
+// transact returns [ErrDatabaseUnavailable] unless a message may have caused the failure. It abandons a transaction that has
+// expired, because a handler may ignore its context, as MySQL's driver does in a commit.
+func (d *database[T]) transact(ctx context.Context, options TxOptions, body func(*transaction[T]) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	tx := &transaction[T]{ctx: ctx, dialect: d.dialect, expiry: time.AfterFunc(stepTimeout, func() { cancel(errStepTimeout) })}
+	defer tx.expiry.Stop()
 	result := make(chan error, 1)
 	go func() {
 		err := errors.New("the handler has ended its goroutine")
 		defer func() { result <- err }()
 		defer recoverAs(&err)
-		err = d.pool.Transact(ctx, isolation, func(tx T, adapter TxAdapter) error {
-			inBody.Lock()
-			defer inBody.Unlock()
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-			return body(tx, adapter)
+		err = d.pool.Transact(ctx, options, func(user T, adapter TxAdapter) error {
+			tx.user = user
+			tx.adapter = adapter
+			return body(tx)
 		})
 	}()
-	var err error
-	select {
-	case err = <-result:
-	case <-ctx.Done():
-		inBody.Lock()
-		defer inBody.Unlock()
-		select {
-		case err = <-result:
-		case <-time.After(rollbackTimeout):
-			err = context.Cause(ctx)
-		}
-	}
-	if cause := context.Cause(ctx); err != nil && cause != nil && !errors.Is(err, cause) {
-		return fmt.Errorf("%w (%w)", cause, err)
-	}
-	return err
-}
-
-// step runs statements of the inbox itself in a transaction.
-func (d *database[T]) step(ctx context.Context, body func(context.Context, TxAdapter) error) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, stepTimeout, errStepTimeout)
-	defer cancel()
-	return d.transact(ctx, sql.LevelDefault, func(_ T, tx TxAdapter) error { return body(ctx, tx) })
-}
-
-// insertLabelled inserts an inbox row. It returns the session's label also after an error, or 0 if there is none.
-func (d *database[T]) insertLabelled(ctx context.Context, tx TxAdapter, values []any) (label, rows int64, err error) {
-	insert := dialects[d.dialect].insertInbox
-	if d.dialect == MySQL {
-		// Galera may reject the lock. A lost connection also fails the insert.
-		_ = tx.QueryRow(ctx, fmt.Sprintf(mysqlLabelSession, mysqlLockPrefix)).Scan(&label, new(sql.NullInt64))
-	} else if !d.rejectsLabels.Load() {
-		label = rand.Int64()
-		insert = postgresInsertLabelled
-		values = append(values, label)
-	}
-	rows, err = tx.Exec(ctx, insert, values...)
-	if err != nil && strings.Contains(err.Error(), postgresLabelFunction) {
-		d.rejectsLabels.Store(true)
-	}
-	return label, rows, err
-}
-
-func (d *database[T]) addFailedSession(label int64) {
-	select {
-	case d.failedSessions <- label:
-	default:
-	}
-}
-
-// endFailedSessions kills the server sessions of failed transactions. If the server does not respond, the label is kept for
-// the next call. If it responds with an error, such as a missing privilege, the label is dropped.
-func (d *database[T]) endFailedSessions(ctx context.Context) error {
-	for {
-		select {
-		case label := <-d.failedSessions:
-			hasResponded := false
-			err := d.step(ctx, func(ctx context.Context, tx TxAdapter) error {
-				err := d.endSession(ctx, tx, label)
-				hasResponded = err == nil || errorCode(err) != ""
-				return err
-			})
-			if !hasResponded {
-				d.addFailedSession(label)
-				return err
-			}
-		default:
-			return nil
-		}
-	}
-}
-
-func (d *database[T]) endSession(ctx context.Context, tx TxAdapter, label int64) error {
-	if d.dialect == PostgreSQL {
-		_, err := tx.Exec(ctx, postgresEndSession, label)
+	err := d.await(ctx, result)
+	if err == nil || errors.Is(err, errDuplicateInBatch) || errors.Is(err, ErrTooOld) {
 		return err
 	}
-	var owner sql.NullInt64
-	err := tx.QueryRow(ctx, fmt.Sprintf("SELECT IS_USED_LOCK('%s%d')", mysqlLockPrefix, label)).Scan(&owner)
-	if err == nil && owner.Int64 == label {
-		_, err = tx.Exec(ctx, fmt.Sprint("KILL ", label))
+	d.checked.Store(nil)
+	if tx.hasRunHandler.Load() {
+		return err
 	}
-	return err
-}
-
-// reportOutage returns cause as an [ErrDatabaseUnavailable].
-func (d *database[T]) reportOutage(cause error) error {
-	now := time.Now()
-	d.outageStart.CompareAndSwap(nil, &now)
+	hasExpired := errors.Is(context.Cause(ctx), errStepTimeout)
+	isRowLocked := hasExpired && tx.isInserting.Load()
 	// The idle connections probably lead to the same silent or demoted server.
-	if errors.Is(cause, context.DeadlineExceeded) || isReadOnly(cause) {
+	if (hasExpired && !isRowLocked) || isReadOnly(err) || errors.Is(err, errNoStandby) {
 		d.pool.DiscardIdle()
 	}
-	return fmt.Errorf("%w: %w", ErrDatabaseUnavailable, cause)
+	return unavailableError{fmt.Errorf("%w: %w", ErrDatabaseUnavailable, explainMissingTable(err)), isRowLocked}
 }
 
-// probe ends the outage if the inbox's table is writable.
-func (d *database[T]) probe(ctx context.Context) error {
-	err := d.endFailedSessions(ctx)
-	if err == nil {
-		err = d.step(ctx, func(ctx context.Context, tx TxAdapter) error {
-			// This UPDATE matches no row, because no key is empty. It still fails on a read-only server.
-			_, err := tx.Exec(ctx, dialects[d.dialect].raiseInboxBorn, 0, []byte{})
+func (d *database[T]) await(ctx context.Context, result <-chan error) error {
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+	}
+	ended := make(chan struct{})
+	go func() {
+		<-result
+		d.abandonedCalls.Add(-1)
+		close(ended)
+	}()
+	if d.abandonedCalls.Add(1) > maxAbandonedCalls {
+		<-ended
+	}
+	return context.Cause(ctx)
+}
+
+// insert returns true if the only row is a duplicate.
+func (tx *transaction[T]) insert(rows []inboxRow, timeout time.Duration) (isDuplicate bool, err error) {
+	if _, err := tx.exec("begin", parameters{"timeout_ms": timeout.Milliseconds()}); err != nil {
+		return false, err
+	}
+	values := parametersOf(rows)
+	tx.isInserting.Store(true)
+	inserted, err := tx.exec("insert", values...)
+	tx.isInserting.Store(err != nil)
+	switch {
+	case err != nil:
+		return false, err
+	case inserted == int64(len(rows)):
+		// Cleanup raises the horizon before it deletes rows, so a check after the insert misses no deletion.
+		return false, tx.requireRemembered(rows)
+	case len(rows) > 1:
+		return false, errDuplicateInBatch
+	}
+	_, err = tx.exec("retain", values...)
+	return true, err
+}
+
+func (tx *transaction[T]) requireRemembered(rows []inboxRow) error {
+	oldest := slices.MinFunc(rows, func(one, other inboxRow) int { return cmp.Compare(one.bornMs, other.bornMs) })
+	if time.Since(time.UnixMilli(oldest.bornMs)) < recentAge {
+		return nil
+	}
+	return tx.query("horizon", parametersOf([]inboxRow{oldest}), func(row Row) error {
+		var horizonMs int64
+		if err := row.Scan(&horizonMs); err != nil {
 			return err
-		})
+		}
+		return fmt.Errorf("%w (born_ms %d, horizon_ms %d), so it may have had its effect: "+
+			"to handle it anyway, set allow_until_ms in checkback_inbox_horizon for subscription_id %d",
+			ErrTooOld, oldest.bornMs, horizonMs, oldest.subscriptionID)
+	})
+}
+
+func (tx *transaction[T]) runHandler(rows []inboxRow, effect func(context.Context, T) error, timeout time.Duration) error {
+	if _, err := tx.exec("guard"); err != nil {
+		return err
+	}
+	if !tx.expiry.Reset(timeout + stepTimeout) {
+		return errStepTimeout
+	}
+	tx.hasRunHandler.Store(true)
+	ctx, cancel := context.WithTimeout(tx.ctx, timeout)
+	defer cancel()
+	err := effect(ctx, tx.user)
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return errors.Join(fmt.Errorf("the handler has exceeded its timeout of %s: %w", timeout, ctx.Err()), err)
 	}
 	if err != nil {
-		return d.reportOutage(err)
+		return err
 	}
-	d.outageStart.Store(nil)
+	released, err := tx.exec("release", parametersOf(rows)...)
+	if err != nil || (tx.dialect != PostgreSQL && released != int64(len(rows))) {
+		return errors.Join(errEndedEarly, err)
+	}
 	return nil
+}
+
+// status fails unless the server is a primary whose synchronous standbys are connected.
+func (tx *transaction[T]) status() (serverStatus, error) {
+	status := serverStatus{readAt: time.Now()}
+	err := tx.query("status", nil, func(row Row) error {
+		var isPrimary, written, replicated sql.NullInt64
+		switch err := row.Scan(&isPrimary, &status.epoch, &written, &replicated); {
+		case err != nil:
+			return err
+		case isPrimary.Int64 != 1:
+			return errReadOnly
+		case !replicated.Valid:
+			return errNoStandby
+		}
+		status.written = written.Int64
+		status.replicated = replicated.Int64
+		return nil
+	})
+	return status, err
+}
+
+func (tx *transaction[T]) exec(name string, rows ...parameters) (int64, error) {
+	text, arguments := bind(tx.dialect, name, rows...)
+	if text == "" {
+		return 0, nil
+	}
+	return tx.adapter.Exec(tx.ctx, text, arguments...)
+}
+
+func (tx *transaction[T]) query(name string, rows []parameters, each func(Row) error) error {
+	text, arguments := bind(tx.dialect, name, rows...)
+	if text == "" {
+		return nil
+	}
+	return tx.adapter.Query(tx.ctx, text, arguments, each)
 }

@@ -3,6 +3,7 @@
 package checkback
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/binary"
@@ -17,17 +18,22 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 )
 
-// notReadyAfter keeps one lost connection from failing a readiness probe.
-const notReadyAfter = 3 * time.Second
+const (
+	// notReadyAfter keeps one lost connection from failing a readiness probe.
+	notReadyAfter  = 3 * time.Second
+	defaultTimeout = time.Minute
+)
+
+var errNotCommitted = errors.New("the transaction did not commit, or only a part of it did: a handler must not commit")
 
 // ErrTooOld reports a message whose inbox row may have been deleted. Its handler does not run.
 var ErrTooOld = errors.New("the message is older than the inbox's horizon")
 
-// ErrDatabaseUnavailable reports that the inbox could not write or read its own row, which is no fault of the message.
+// ErrDatabaseUnavailable reports that the inbox cannot commit or confirm its row, which is no fault of the message.
 var ErrDatabaseUnavailable = errors.New("the database is unavailable")
 
-// ErrNotDurable reports that PostgreSQL runs with fsync off, so it could lose the effect of an acknowledged message.
-var ErrNotDurable = errors.New("the database is not durable: set fsync = on")
+// ErrNotDurable reports that the database could lose the effect of an acknowledged message. It comes with [ErrDatabaseUnavailable].
+var ErrNotDurable = errors.New("it could lose commits in a power cut: see docs/reference/guarantees.md")
 
 // Delivery is a message that a consumer has received.
 type Delivery struct {
@@ -60,6 +66,13 @@ func (d Delivery) Fingerprint() uint32 {
 // handler ends tx itself. Pass ctx to each statement: it has the timeout and the message's OpenTelemetry trace.
 type Handler[T any] func(ctx context.Context, tx T, delivery Delivery) error
 
+// BatchHandler is a [Handler] for several messages in one transaction. Its ctx has the trace of the first one.
+type BatchHandler[T any] func(ctx context.Context, tx T, deliveries []Delivery) error
+
+func (h Handler[T]) asBatchHandler() BatchHandler[T] {
+	return func(ctx context.Context, tx T, deliveries []Delivery) error { return h(ctx, tx, deliveries[0]) }
+}
+
 // InboxConfig describes an [Inbox].
 type InboxConfig struct {
 	// Group is the consumer group. The relay of this database deletes its old rows.
@@ -71,7 +84,7 @@ type InboxConfig struct {
 	// Isolation is one of the four levels of standard SQL. The default is that of the database. After a deadlock or a
 	// serialization failure, the inbox runs the handler again in a new transaction.
 	Isolation sql.IsolationLevel
-	// Timeout optionally limits each run of a handler. A run that takes longer is rolled back.
+	// Timeout limits each run of a handler. A run that takes longer never commits. The default is one minute.
 	Timeout time.Duration
 }
 
@@ -83,13 +96,14 @@ type Inbox[T any] struct {
 
 // NewInbox returns an inbox in db. It does not connect yet.
 func NewInbox(db *sql.DB, dialect Dialect, config InboxConfig) *Inbox[*sql.Tx] {
-	adapter := NewSQLAdapter(db, dialect, func(_ context.Context, tx *sql.Tx) *sql.Tx { return tx })
+	adapter := NewSQLAdapter(db, func(_ context.Context, tx *sql.Tx) *sql.Tx { return tx })
 	return NewInboxWith(adapter, dialect, config)
 }
 
 // NewInboxWith is [NewInbox] for the adapter of another database library.
 func NewInboxWith[T any](db DBAdapter[T], dialect Dialect, config InboxConfig) *Inbox[T] {
-	only := &database[T]{pool: db, dialect: dialect, config: config, failedSessions: make(chan int64, maxFailedSessions)}
+	config.Timeout = cmp.Or(config.Timeout, defaultTimeout)
+	only := &database[T]{pool: db, dialect: dialect, config: config}
 	return &Inbox[T]{shards: []*database[T]{only}, choose: func(Message) (int, error) { return 0, nil }}
 }
 
@@ -114,23 +128,13 @@ func (i *Inbox[T]) group() string { return i.shards[0].config.Group }
 // Ready is for a readiness probe. It is false if the database, or every shard, has been unavailable for three seconds.
 // It sends no query: only a message reveals an outage.
 func (i *Inbox[T]) Ready() bool {
-	return slices.ContainsFunc(i.shards, func(shard *database[T]) bool {
-		start := shard.outageStart.Load()
-		return start == nil || time.Since(*start) < notReadyAfter
-	})
-}
-
-// isAnyShardAvailable probes the shards only if all have an outage.
-func (i *Inbox[T]) isAnyShardAvailable(ctx context.Context) bool {
-	return slices.ContainsFunc(i.shards, func(shard *database[T]) bool { return shard.outageStart.Load() == nil }) ||
-		slices.ContainsFunc(i.shards, func(shard *database[T]) bool { return shard.probe(ctx) == nil })
+	return slices.ContainsFunc(i.shards, func(shard *database[T]) bool { return shard.outage.duration() < notReadyAfter })
 }
 
 // Handle records the delivery and runs handler in one transaction. It skips the handler for a duplicate. Without an error
 // the message's effect is committed, so the caller may acknowledge the message. A panic is returned as an error.
 // After [ErrDatabaseUnavailable], wait and call it again.
 func (i *Inbox[T]) Handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
-	ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier(delivery.Properties))
 	duplicate, err = i.handle(ctx, delivery, handler)
 	if err != nil {
 		return false, fmt.Errorf("checkback: handle message %s of %q: %w", delivery.ID, delivery.Topic, err)
@@ -139,15 +143,61 @@ func (i *Inbox[T]) Handle(ctx context.Context, delivery Delivery, handler Handle
 }
 
 func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handler[T]) (duplicate bool, err error) {
+	db, row, err := i.locate(delivery)
+	if err != nil {
+		return false, err
+	}
+	var keys map[string]bool
+	result, err := db.commitBatch(ctx, []inboxRow{row}, []Delivery{delivery}, handler.asBatchHandler())
+	if err == nil {
+		keys, err = db.confirm(ctx, []inboxRow{row}, []commitResult{result})
+	}
+	if unavailable, isUnavailable := err.(unavailableError); isUnavailable {
+		if ctx.Err() == nil && !unavailable.isRowLocked {
+			db.outage.record()
+		}
+		return false, err
+	}
+	db.outage.end()
+	if err == nil && len(keys) == 0 {
+		err = errNotCommitted
+	}
+	return result.isDuplicate, err
+}
+
+// locate returns the database and the row of a message.
+func (i *Inbox[T]) locate(delivery Delivery) (db *database[T], row inboxRow, err error) {
 	defer recoverAs(&err)
 	index, err := i.choose(delivery.Message)
 	if err != nil {
-		return false, fmt.Errorf("choose the shard: %w", err)
+		return nil, row, fmt.Errorf("choose the shard: %w", err)
 	}
 	if index < 0 || index >= len(i.shards) {
-		return false, fmt.Errorf("the chosen shard %d must be from 0 to %d", index, len(i.shards)-1)
+		return nil, row, fmt.Errorf("the chosen shard %d must be from 0 to %d", index, len(i.shards)-1)
 	}
-	return i.shards[index].handle(ctx, delivery, handler)
+	shard := i.shards[index]
+	if err := shard.config.validate(shard.dialect); err != nil {
+		return nil, row, err
+	}
+	if row, err = newInboxRow(shard.config, delivery); err != nil {
+		return nil, row, err
+	}
+	return shard, row, nil
+}
+
+func (d *database[T]) commitBatch(ctx context.Context, rows []inboxRow, deliveries []Delivery, handler BatchHandler[T]) (commitResult, error) {
+	ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier(deliveries[0].Properties))
+	return d.commit(ctx, rows, func(ctx context.Context, tx T) error {
+		// The handler may change its copies, and may have to run again.
+		copies := slices.Clone(deliveries)
+		for index := range copies {
+			copies[index].Message = copies[index].clone()
+			// The handler may publish these properties again, and Publish rejects a reserved one.
+			delete(copies[index].Properties, delayProperty)
+			delete(copies[index].Properties, "CHECKBACK_WAITED_MS")
+		}
+		return handler(ctx, tx, copies)
+	})
 }
 
 // recoverAs turns a panic into an error, because one bad message must not end the service.
@@ -163,11 +213,11 @@ func (c InboxConfig) validate(dialect Dialect) error {
 	default:
 		return fmt.Errorf("Isolation must be one of the four levels of standard SQL, not %s", c.Isolation)
 	}
-	if c.Timeout != 0 && c.Timeout < time.Millisecond {
-		return fmt.Errorf("Timeout must be at least 1ms, not %s", c.Timeout)
+	if c.Timeout < time.Millisecond || c.Timeout > 24*time.Hour {
+		return fmt.Errorf("Timeout must be from 1ms to 24h, not %s", c.Timeout)
 	}
-	if dialects[dialect] == nil {
-		return errors.New("the dialect of an inbox must be checkback.PostgreSQL or checkback.MySQL")
+	if insertOutbox[dialect] == "" {
+		return errors.New("the dialect must be checkback.PostgreSQL, checkback.MySQL or checkback.SQLite")
 	}
 	return nil
 }

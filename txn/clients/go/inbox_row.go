@@ -21,7 +21,7 @@ const maxIdentityBytes = 1024
 
 type inboxRow struct {
 	subscriptionID int64
-	// bornMs includes the delay. It is 0 if the message has no born time.
+	// bornMs includes the delay. A message without a born time counts as sent now.
 	bornMs int64
 	key    []byte
 	// messageID is nil or a []byte. A driver may send a nil []byte as an empty value instead of NULL.
@@ -46,7 +46,7 @@ func newInboxRow(config InboxConfig, delivery Delivery) (inboxRow, error) {
 	case len(identity) > maxIdentityBytes:
 		return inboxRow{}, fmt.Errorf("the id and its fingerprint take %d bytes, but the limit is %d", len(identity), maxIdentityBytes)
 	}
-	row := inboxRow{subscriptionID: subscriptionID(config.Group, delivery.Topic), bornMs: bornMsWithDelay(delivery)}
+	row := inboxRow{subscriptionID: subscriptionID(config.Group, delivery.Topic), bornMs: cmp.Or(bornMsWithDelay(delivery), time.Now().UnixMilli())}
 	digest := digestOf(config.Group, delivery.Topic, delivery.Tag, key)
 	if prefix := timeAndCounter(delivery.ID); key == identity && prefix != nil {
 		row.key = slices.Concat(prefix, digest[:9])
@@ -59,15 +59,14 @@ func newInboxRow(config InboxConfig, delivery Delivery) (inboxRow, error) {
 	return row, nil
 }
 
-// values returns the parameters of the insert.
-func (r inboxRow) values(dialect Dialect) []any {
+func parametersOf(rows []inboxRow) (values []parameters) {
 	nowMs := time.Now().UnixMilli()
-	messageID := r.messageID
-	if dialect == MySQL {
-		// mysqlFinishInbox sets the real value.
-		messageID = []byte{}
+	for _, row := range rows {
+		values = append(values, parameters{
+			"subscription_id": row.subscriptionID, "now_ms": nowMs, "born_ms": row.bornMs, "row_key": row.key, "message_id": row.messageID,
+		})
 	}
-	return []any{r.subscriptionID, nowMs, cmp.Or(r.bornMs, nowMs), r.key, messageID}
+	return values
 }
 
 func subscriptionID(group, topic string) int64 {

@@ -18,13 +18,13 @@ func TestInboxRowMatchesTheVectorsOfTheContract(t *testing.T) {
 		{"7F0000012706C6B8AE9305EE62E30001", "refund-of-order-1234567-for-René-Dupont", "ff726566756e642d6f662d6f726465722d313233343536372d666f722d52656ec389ed8ec72c419cd0ceff4c6e49b4a9af"},
 	} {
 		config := InboxConfig{Group: "points"}
-		want := inboxRow{subscriptionID: 4992809862300260070}
+		want := inboxRow{subscriptionID: 4992809862300260070, bornMs: 1000}
 		want.key, _ = hex.DecodeString(vector.rowKey)
 		if vector.businessKey != "" {
 			config.Key = func(Delivery) string { return vector.businessKey }
 			want.messageID = []byte(vector.id + "#83c9fa2a")
 		}
-		got, err := newInboxRow(config, Delivery{Message: message, ID: vector.id})
+		got, err := newInboxRow(config, Delivery{Message: message, ID: vector.id, Born: time.UnixMilli(1000)})
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%v: got %v, %v", vector, got, err)
 		}

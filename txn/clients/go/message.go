@@ -83,7 +83,6 @@ func (m Message) clone() Message {
 	return m
 }
 
-// newDelivery copies the content, so that a handler that modifies it cannot change the inbox fingerprint of a retry.
 func newDelivery(message *wire.Message) Delivery {
 	system := message.GetSystemProperties()
 	return Delivery{
@@ -93,7 +92,7 @@ func newDelivery(message *wire.Message) Delivery {
 			Tag:        system.GetTag(),
 			Keys:       system.GetKeys(),
 			Properties: message.UserProperties,
-		}.clone(),
+		},
 		ID:      system.GetMessageId(),
 		Born:    system.GetBornTimestamp().AsTime(),
 		Attempt: int(system.GetDeliveryAttempt()),

@@ -6,13 +6,14 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/sha1"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/url"
 	"os"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -50,6 +51,22 @@ type transport struct {
 	addresses *addressList
 	// authorization is nil without credentials. It is a closure, because fmt cannot mask a secret in an unexported field.
 	authorization func(dateTime string) string
+	// hasRejectedCertificate is needed because gRPC keeps only the text of a failed handshake.
+	hasRejectedCertificate *atomic.Bool
+}
+
+// observedTLS records that a server's certificate was rejected.
+type observedTLS struct {
+	credentials.TransportCredentials
+	hasRejected *atomic.Bool
+}
+
+func (o observedTLS) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, info, err := o.TransportCredentials.ClientHandshake(ctx, authority, raw)
+	if errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(tls.RecordHeaderError)) {
+		o.hasRejected.Store(true)
+	}
+	return conn, info, err
 }
 
 // newTransport does not connect. The first call does.
@@ -63,13 +80,15 @@ func newTransport(broker Broker) (*transport, error) {
 	}
 	list := &addressList{all: addresses, resolver: manual.NewBuilderWithScheme("checkback")}
 	list.resolver.InitialState(resolver.State{Addresses: addresses})
-	conn, err := grpc.NewClient("checkback:///broker", dialOptions(broker, list.resolver)...)
+	hasRejected := new(atomic.Bool)
+	conn, err := grpc.NewClient("checkback:///broker", dialOptions(broker, list.resolver, hasRejected)...)
 	if err != nil {
 		return nil, err
 	}
 	// The host's name only helps an operator to recognise the client.
 	host, _ := os.Hostname()
 	t := &transport{conn: conn, address: broker.Address, addresses: list, clientID: url.PathEscape(host) + "@" + uuid.NewString()}
+	t.hasRejectedCertificate = hasRejected
 	if broker.AccessKey != "" {
 		t.authorization = func(dateTime string) string {
 			mac := hmac.New(sha1.New, []byte(broker.SecretKey))
@@ -102,10 +121,10 @@ func (l *addressList) rotate(rotations int64) {
 	l.resolver.UpdateState(resolver.State{Addresses: rotated})
 }
 
-func dialOptions(broker Broker, addresses resolver.Builder) []grpc.DialOption {
+func dialOptions(broker Broker, addresses resolver.Builder, hasRejected *atomic.Bool) []grpc.DialOption {
 	security := insecure.NewCredentials()
 	if broker.TLS != nil {
-		security = credentials.NewTLS(broker.TLS)
+		security = observedTLS{credentials.NewTLS(broker.TLS), hasRejected}
 	}
 	// By default, the pause between two connection attempts grows to two minutes.
 	reconnect := backoff.DefaultConfig
@@ -226,13 +245,12 @@ func requireOK(status *wire.Status) error {
 	return nil
 }
 
-// isBrokerOutage is true for a transient failure, and false for a configuration error such as an untrusted certificate.
+// isBrokerOutage is true for a transient failure, and false for a rejection.
 func isBrokerOutage(err error) bool {
 	var response statusError
 	if errors.As(err, &response) {
 		return response.status.GetCode() >= wire.Code_INTERNAL_ERROR
 	}
 	code := grpcstatus.Code(err)
-	// gRPC keeps only the text of a failed handshake.
-	return (code == codes.Unavailable || code == codes.DeadlineExceeded) && !strings.Contains(err.Error(), "tls: ")
+	return code == codes.Unavailable || code == codes.DeadlineExceeded
 }

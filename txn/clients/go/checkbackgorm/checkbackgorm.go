@@ -31,22 +31,22 @@ func isTransaction(connection gorm.ConnPool) bool {
 }
 
 // NewInbox returns an inbox whose handlers get a transaction of db. It does not connect yet. It fails unless db is a
-// connection pool of GORM's driver for PostgreSQL or MySQL.
+// connection pool of GORM's driver for PostgreSQL, MySQL or SQLite.
 func NewInbox(db *gorm.DB, config checkback.InboxConfig) (*checkback.Inbox[*gorm.DB], error) {
 	pool, isPool := unwrap(db.Statement.ConnPool).(*sql.DB)
 	dialect := checkback.Dialect(db.Dialector.Name())
 	switch {
 	case !isPool:
 		return nil, fmt.Errorf("checkback: an inbox needs a *sql.DB, but db has a %T: pass the result of gorm.Open", db.Statement.ConnPool)
-	case dialect != checkback.PostgreSQL && dialect != checkback.MySQL:
-		return nil, fmt.Errorf("checkback: an inbox needs GORM's driver postgres or mysql, but db has %s", dialect)
+	case dialect != checkback.PostgreSQL && dialect != checkback.MySQL && dialect != checkback.SQLite:
+		return nil, fmt.Errorf("checkback: an inbox needs GORM's driver postgres, mysql or sqlite, but db has %s", dialect)
 	case db.DryRun:
 		return nil, errors.New("checkback: an inbox must write rows: pass a session without DryRun")
 	}
-	adapter := checkback.NewSQLAdapter(pool, dialect, func(ctx context.Context, sqlTx *sql.Tx) *gorm.DB {
+	adapter := checkback.NewSQLAdapter(pool, func(ctx context.Context, sqlTx *sql.Tx) *gorm.DB {
 		var connection gorm.Tx = sqlTx
 		// On PostgreSQL the inbox makes the server reject the commit.
-		if dialect == checkback.MySQL {
+		if dialect != checkback.PostgreSQL {
 			connection = &handlerTx{sqlTx, pool}
 		}
 		// A session with a context has its own Statement, so db is not changed.

@@ -37,8 +37,18 @@ func (t txAdapter) ExecContext(ctx context.Context, query string, args ...any) (
 	return driver.RowsAffected(rows), err
 }
 
-func (t txAdapter) QueryRow(ctx context.Context, query string, args ...any) checkback.Row {
-	return t.tx.QueryRow(ctx, query, args...)
+func (t txAdapter) Query(ctx context.Context, query string, args []any, each func(checkback.Row) error) error {
+	rows, err := t.tx.Query(ctx, query, args...)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		if err := each(rows); err != nil {
+			return err
+		}
+	}
+	return rows.Err()
 }
 
 type poolAdapter struct{ pool *pgxpool.Pool }
@@ -50,13 +60,27 @@ var isolationLevels = map[sql.IsolationLevel]pgx.TxIsoLevel{
 	sql.LevelSerializable:    pgx.Serializable,
 }
 
-func (p poolAdapter) Transact(ctx context.Context, isolation sql.IsolationLevel, body func(pgx.Tx, checkback.TxAdapter) error) error {
-	options := pgx.TxOptions{IsoLevel: isolationLevels[isolation]}
-	return pgx.BeginTxFunc(ctx, p.pool, options, func(tx pgx.Tx) error { return body(tx, txAdapter{tx}) })
+func (p poolAdapter) Transact(ctx context.Context, options checkback.TxOptions, body func(pgx.Tx, checkback.TxAdapter) error) error {
+	pooled, err := p.pool.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	conn := pooled.Conn()
+	socket := conn.PgConn().Conn()
+	// A handler that never returns must not keep its place in the pool. Only the socket is safe for concurrent use.
+	stop := context.AfterFunc(ctx, func() {
+		pooled.Hijack()
+		_ = socket.Close()
+	})
+	defer func() {
+		if stop() {
+			pooled.Release()
+		} else {
+			_ = conn.Close(ctx)
+		}
+	}()
+	isolation := pgx.TxOptions{IsoLevel: isolationLevels[options.Isolation]}
+	return pgx.BeginTxFunc(ctx, conn, isolation, func(tx pgx.Tx) error { return body(tx, txAdapter{tx}) })
 }
 
 func (p poolAdapter) DiscardIdle() { p.pool.Reset() }
-
-func (p poolAdapter) QueryRow(ctx context.Context, query string, args ...any) checkback.Row {
-	return p.pool.QueryRow(ctx, query, args...)
-}

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"checkback.example/checkback"
@@ -18,6 +19,8 @@ import (
 // allowed has the bodies whose handler no longer fails.
 var allowed sync.Map
 
+var conflictRuns atomic.Int32
+
 // closeConsumer stops the consumer that was started last.
 var closeConsumer func() error
 
@@ -26,8 +29,9 @@ func openInbox[T any](c command, newInbox func(database, checkback.InboxConfig) 
 	if c.option("isolation") == "serializable" {
 		config.Isolation = sql.LevelSerializable
 	}
-	if timeout, err := time.ParseDuration(c.option("timeout")); err == nil {
-		config.Timeout = timeout
+	config.Timeout = 10 * time.Minute
+	if seconds, err := strconv.Atoi(c.option("timeout")); err == nil {
+		config.Timeout = time.Duration(seconds) * time.Second
 	}
 	if c.option("shards") == "" {
 		return newInbox(c.db, config)
@@ -73,27 +77,29 @@ func startConsumer[T any](
 	}
 	if concurrency, err := strconv.Atoi(c.option("concurrency")); err == nil {
 		config.Concurrency = concurrency
-		// The test of this option stops handlers, which must not time out.
-		config.InvisibleDuration = time.Minute
 	}
 	if seconds, err := strconv.Atoi(c.option("invisible")); err == nil {
 		config.InvisibleDuration = time.Duration(seconds) * time.Second
 	}
 	config.Tags = c.option("tags")
+	config.BatchSize, _ = strconv.Atoi(c.option("batch"))
 	consumer, err := checkback.NewConsumer(c.ctx, inbox, config)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(c.ctx)
 	closed := make(chan error)
+	handleAll := func(ctx context.Context, tx T, deliveries []checkback.Delivery) error {
+		return addEffects(ctx, wrap(tx), deliveries, config.Tags)
+	}
 	go func() {
-		consumer.Run(ctx, func(ctx context.Context, tx T, delivery checkback.Delivery) error {
-			if config.Tags != "" {
-				// The effect shows which handler ran.
-				delivery.Body = fmt.Appendf(nil, "%s-by-%s", delivery.Body, config.Tags)
-			}
-			return handle(ctx, wrap(tx), delivery)
-		})
+		if config.BatchSize > 0 {
+			consumer.RunBatches(ctx, handleAll)
+		} else {
+			consumer.Run(ctx, func(ctx context.Context, tx T, delivery checkback.Delivery) error {
+				return handleAll(ctx, tx, []checkback.Delivery{delivery})
+			})
+		}
 		closed <- consumer.Close()
 	}()
 	closeConsumer = func() error {
@@ -103,9 +109,38 @@ func startConsumer[T any](
 	return nil
 }
 
-func handle(ctx context.Context, tx transaction, delivery checkback.Delivery) error {
-	body := string(delivery.Body)
+func addEffects(ctx context.Context, tx transaction, deliveries []checkback.Delivery, tags string) error {
+	var bodies []string
+	for _, delivery := range deliveries {
+		body := string(delivery.Body)
+		if tags != "" {
+			// The effect shows which handler ran.
+			body += "-by-" + tags
+		}
+		if err := obeyTestProperty(ctx, tx, delivery, body, len(deliveries)); err != nil {
+			return err
+		}
+		bodies = append(bodies, body)
+	}
+	if len(bodies) > 1 {
+		return tx.exec(ctx, "INSERT INTO effects VALUES ('"+strings.Join(bodies, "'), ('")+"')")
+	}
+	err := tx.insert(ctx, "effects", bodies[0])
+	for _, statement := range strings.FieldsFunc(deliveries[0].Properties["finally"], func(r rune) bool { return r == ';' }) {
+		_ = tx.exec(ctx, statement)
+	}
+	return err
+}
+
+func obeyTestProperty(ctx context.Context, tx transaction, delivery checkback.Delivery, body string, batchSize int) error {
 	switch delivery.Properties["test"] {
+	case "size":
+		fmt.Println(body, "size", batchSize)
+	case "conflict":
+		if conflictRuns.Add(1) == 3 {
+			stop(body)
+		}
+		return tx.exec(ctx, "UPDATE balance SET amount = amount + 1")
 	case "stop":
 		stop(body)
 	case "count":
@@ -141,5 +176,5 @@ func handle(ctx context.Context, tx transaction, delivery checkback.Delivery) er
 	case "trace":
 		fmt.Println(body, "trace", trace.SpanContextFromContext(ctx).TraceID())
 	}
-	return tx.insert(ctx, "effects", body)
+	return nil
 }

@@ -20,7 +20,7 @@ var (
 	brokerAddress = flag.String("broker", "", "the broker's addresses")
 	group         = flag.String("group", "", "the relay's group")
 	topic         = flag.String("topic", "", "the topic of all messages")
-	variant       = flag.String("variant", "sql", "sql, pgx, gorm or gorm-prepared")
+	variant       = flag.String("variant", "sql", "sql, bun, pgx, gorm or gorm-prepared")
 	_             = flag.String("nameserver", "", "not used")
 )
 

@@ -17,6 +17,7 @@ import (
 	"checkback.example/checkback/example/databaseurl"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/uptrace/bun/driver/pgdriver"
 )
 
 // poolSize leaves a connection for every case that is stopped at the same time.
@@ -74,9 +75,12 @@ func open(url string) (db database, err error) {
 	if db.sqlDB, db.dialect, err = databaseurl.Open(url); err != nil {
 		return db, err
 	}
+	if *variant == "bun" {
+		db.sqlDB = sql.OpenDB(pgdriver.NewConnector(pgdriver.WithDSN(url), pgdriver.WithInsecure(true)))
+	}
 	db.sqlDB.SetMaxOpenConns(poolSize)
 	switch *variant {
-	case "sql":
+	case "sql", "bun":
 		db.pool = sqlPool{db.sqlDB, db.dialect}
 	case "pgx":
 		db.pool, err = openPgx(url)
