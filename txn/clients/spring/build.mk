@@ -4,14 +4,15 @@ spring_starter := txn/clients/spring
 # Maven builds a copy, which proves that the starter needs nothing outside of its folder.
 spring_copy := target/spring-starter
 spring_artifact := checkback-spring-boot-starter-0.1.0
+spring_adapter := checkback-spring-shardingsphere-0.1.0
 spring_driver := mq-core/testing/mq-lab/clients/contract/spring
 # The lock is the one that all Maven builds take, because they share the local repository.
 spring_maven := flock mq-core/testing/mq-lab/clients/java mvn --quiet --batch-mode
 
-$(spring_copy)/pom.xml: $(shell find $(spring_starter) -name target -prune -o -not -name '*.md' -print)
+$(spring_copy)/pom.xml: $(shell find $(spring_starter) -name target -prune -o -not -name '*.md' -print) $(wildcard txn/txn-sdk/statements/*)
 	rm -rf $(@D)
 	mkdir -p $(@D)
-	tar --directory $(spring_starter) --exclude target --create . | tar --directory $(@D) --extract --touch
+	tar --directory $(spring_starter) --exclude target --dereference --create . | tar --directory $(@D) --extract --touch
 
 target/bench-spring/bench-spring.jar: $(spring_copy)/pom.xml
 
@@ -36,9 +37,11 @@ test-library-spring: $(spring_copy)/pom.xml ## The Spring Boot starter's unit te
 	$(spring_maven) --file $< test
 
 .PHONY: dist-library-spring
-dist-library-spring: $(spring_copy)/pom.xml ## The Spring Boot starter's jar, sources and pom, in target/libraries/spring
+dist-library-spring: $(spring_copy)/pom.xml ## The Spring Boot starter's and its adapter's jars, sources and poms, in target/libraries/spring
 	@$(require) javac mvn
-	$(spring_maven) --file $< -Dmaven.test.skip package source:jar-no-fork
+	$(spring_maven) --file $(<D)/reactor.xml -Dmaven.test.skip package source:jar-no-fork
 	rm -rf target/libraries/spring
 	install -D -m 644 $< target/libraries/spring/$(spring_artifact).pom
 	cp $(spring_copy)/target/$(spring_artifact){,-sources}.jar target/libraries/spring
+	cp $(<D)/shardingsphere/pom.xml target/libraries/spring/$(spring_adapter).pom
+	cp $(<D)/shardingsphere/target/$(spring_adapter){,-sources}.jar target/libraries/spring

@@ -17,7 +17,7 @@
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <spring-boot.version>3.5.16</spring-boot.version>
-    <rocketmq.version>5.5.0</rocketmq.version>
+    <grpc.version>1.84.1</grpc.version>
     <jackson3.version>3.1.9</jackson3.version>
   </properties>
 
@@ -40,37 +40,32 @@
     </dependency>
     <dependency>
       <groupId>org.apache.rocketmq</groupId>
-      <artifactId>rocketmq-client</artifactId>
-      <version>${rocketmq.version}</version>
+      <artifactId>rocketmq-proto</artifactId>
+      <version>2.1.2</version>
       <exclusions>
-        <!-- Spring brings the implementation that it wants. -->
-        <exclusion><groupId>commons-logging</groupId><artifactId>*</artifactId></exclusion>
-        <!-- The client shares modules with Apache's servers, but does not use these. -->
-        <exclusion><groupId>com.alibaba</groupId><artifactId>fastjson</artifactId></exclusion>
-        <exclusion><groupId>com.squareup.okio</groupId><artifactId>*</artifactId></exclusion>
-        <exclusion><groupId>commons-beanutils</groupId><artifactId>*</artifactId></exclusion>
-        <exclusion><groupId>commons-digester</groupId><artifactId>*</artifactId></exclusion>
-        <exclusion><groupId>io.grpc</groupId><artifactId>*</artifactId></exclusion>
-        <exclusion><groupId>io.netty</groupId><artifactId>netty-all</artifactId></exclusion>
-        <exclusion><groupId>io.opentelemetry</groupId><artifactId>*</artifactId></exclusion>
-        <exclusion><groupId>org.apache.rocketmq</groupId><artifactId>rocketmq-rocksdb</artifactId></exclusion>
-        <exclusion><groupId>org.apache.tomcat</groupId><artifactId>*</artifactId></exclusion>
-        <exclusion><groupId>org.awaitility</groupId><artifactId>*</artifactId></exclusion>
-        <exclusion><groupId>org.reflections</groupId><artifactId>*</artifactId></exclusion>
+        <!-- It names old releases of gRPC and its dependencies. -->
+        <exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion>
       </exclusions>
     </dependency>
     <dependency>
-      <groupId>io.netty</groupId>
-      <artifactId>netty-handler</artifactId>
+      <groupId>io.grpc</groupId>
+      <artifactId>grpc-protobuf</artifactId>
+      <version>${grpc.version}</version>
     </dependency>
     <dependency>
-      <groupId>io.netty</groupId>
-      <artifactId>netty-handler-proxy</artifactId>
+      <groupId>io.grpc</groupId>
+      <artifactId>grpc-stub</artifactId>
+      <version>${grpc.version}</version>
     </dependency>
-    <!-- The client links against this API when it responds to a broker's request. -->
     <dependency>
-      <groupId>io.opentelemetry</groupId>
-      <artifactId>opentelemetry-api</artifactId>
+      <groupId>io.grpc</groupId>
+      <artifactId>grpc-netty-shaded</artifactId>
+      <version>${grpc.version}</version>
+      <scope>runtime</scope>
+    </dependency>
+    <dependency>
+      <groupId>com.google.code.gson</groupId>
+      <artifactId>gson</artifactId>
     </dependency>
     <dependency>
       <groupId>tools.jackson.core</groupId>
@@ -94,13 +89,16 @@
       <optional>true</optional>
     </dependency>
     <dependency>
-      <groupId>org.apache.shardingsphere</groupId>
-      <artifactId>shardingsphere-jdbc</artifactId>
-      <version>5.5.2</version>
+      <groupId>org.mybatis</groupId>
+      <artifactId>mybatis-spring</artifactId>
+      <version>3.0.5</version>
       <optional>true</optional>
-      <exclusions>
-        <exclusion><groupId>commons-logging</groupId><artifactId>*</artifactId></exclusion>
-      </exclusions>
+    </dependency>
+    <dependency>
+      <groupId>org.mybatis</groupId>
+      <artifactId>mybatis</artifactId>
+      <version>3.5.19</version>
+      <optional>true</optional>
     </dependency>
     <dependency>
       <groupId>jakarta.persistence</groupId>
@@ -156,7 +154,12 @@
     <dependency>
       <groupId>org.hibernate.orm</groupId>
       <artifactId>hibernate-core</artifactId>
-      <optional>true</optional>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.retry</groupId>
+      <artifactId>spring-retry</artifactId>
+      <scope>test</scope>
     </dependency>
   </dependencies>
 
@@ -172,29 +175,6 @@
       </resource>
     </resources>
     <plugins>
-      <plugin>
-        <artifactId>maven-enforcer-plugin</artifactId>
-        <version>3.6.2</version>
-        <executions>
-          <execution>
-            <goals><goal>enforce</goal></goals>
-            <configuration>
-              <rules>
-                <bannedDependencies>
-                  <excludes>
-                    <exclude>io.grpc</exclude>
-                    <exclude>io.netty:netty-all</exclude>
-                    <exclude>io.opentelemetry:opentelemetry-sdk*</exclude>
-                    <exclude>org.apache.rocketmq:rocketmq-rocksdb</exclude>
-                    <exclude>org.jetbrains.kotlin</exclude>
-                    <exclude>org.rocksdb</exclude>
-                  </excludes>
-                </bannedDependencies>
-              </rules>
-            </configuration>
-          </execution>
-        </executions>
-      </plugin>
       <plugin>
         <artifactId>maven-source-plugin</artifactId>
         <version>3.4.0</version>
@@ -213,11 +193,6 @@
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
         <version>3.5.2</version>
-        <configuration>
-          <systemPropertyVariables>
-            <rocketmq.log.root>${project.build.directory}/logs</rocketmq.log.root>
-          </systemPropertyVariables>
-        </configuration>
       </plugin>
       <plugin>
         <artifactId>maven-jar-plugin</artifactId>

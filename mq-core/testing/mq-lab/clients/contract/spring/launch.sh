@@ -9,7 +9,7 @@ export CHECKBACK_ACCESSKEY=${MQ_ACCESS_KEY:-} CHECKBACK_SECRETKEY=${MQ_SECRET_KE
 
 build=$0-build
 # The first request also loads classes, and tests share the machine.
-properties=(--checkback.request-timeout=10s)
+properties=(--checkback.request-timeout=10s --checkback.invisible-time=5s)
 while (($#)); do
     value=${2:?$1 needs a value}
     case $1 in
@@ -25,7 +25,7 @@ while (($#)); do
         SPRING_DATASOURCE_PASSWORD=$(decode "${BASH_REMATCH[4]}")
         export SPRING_DATASOURCE_PASSWORD
         ;;
-    --nameserver) properties+=("--checkback.name-server=$value") ;;
+    --broker) properties+=("--checkback.broker=$value") ;;
     --group) properties+=("--checkback.group=$value") ;;
     --consumer-group) properties+=("--loyalty.consumer-group=$value") ;;
     --topic) properties+=("--driver.topic=$value") ;;
@@ -34,7 +34,7 @@ while (($#)); do
         if [[ $value == *,boot3* ]]; then build=$0-boot3-build; fi
         if [[ $value == *,shardingsphere* ]]; then build=$0-shardingsphere-build; fi
         ;;
-    --broker) ;; # Only gRPC clients need it.
+    --nameserver) ;; # Only Rust needs it.
     *) echo "unknown flag $1" >&2; exit 2 ;;
     esac
     shift 2
@@ -42,5 +42,5 @@ done
 
 # These processes are short-lived, so the JVM's options favour a fast start. The tests read stdout, so logs go to stderr.
 exec java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -Xmx256m \
-    -Drocketmq.log.root="$build/logs" -Drocketmq.log.level=WARN -jar "$build/application.jar" \
+    -jar "$build/application.jar" \
     --spring.main.banner-mode=off --logging.config="file:$(dirname "$0")/logback.xml" "${properties[@]}"

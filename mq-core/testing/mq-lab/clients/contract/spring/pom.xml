@@ -13,6 +13,7 @@
     <spring-boot.version>4.2.1</spring-boot.version>
     <mybatis-starter.version>4.1.0</mybatis-starter.version>
     <driver.directory>driver-build</driver.directory>
+    <driver.excluded>none</driver.excluded>
   </properties>
 
   <profiles>
@@ -22,6 +23,7 @@
         <spring-boot.version>3.5.16</spring-boot.version>
         <mybatis-starter.version>3.0.5</mybatis-starter.version>
         <driver.directory>driver-boot3-build</driver.directory>
+        <driver.excluded>**/RetriedListener.java</driver.excluded>
       </properties>
     </profile>
     <!-- It comes on top of boot3, and has its own folder, so that the other variants run without these jars. -->
@@ -32,9 +34,9 @@
       </properties>
       <dependencies>
         <dependency>
-          <groupId>org.apache.shardingsphere</groupId>
-          <artifactId>shardingsphere-jdbc</artifactId>
-          <version>5.5.2</version>
+          <groupId>io.checkback</groupId>
+          <artifactId>checkback-spring-shardingsphere</artifactId>
+          <version>0.1.0</version>
           <scope>runtime</scope>
         </dependency>
       </dependencies>
@@ -74,6 +76,10 @@
       <artifactId>spring-boot-starter-jooq</artifactId>
     </dependency>
     <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-json</artifactId>
+    </dependency>
+    <dependency>
       <groupId>org.mybatis.spring.boot</groupId>
       <artifactId>mybatis-spring-boot-starter</artifactId>
       <version>${mybatis-starter.version}</version>
@@ -101,6 +107,22 @@
       <version>1.2.27</version>
     </dependency>
     <dependency>
+      <groupId>p6spy</groupId>
+      <artifactId>p6spy</artifactId>
+      <version>3.9.1</version>
+    </dependency>
+    <!-- Micrometer's observations of JDBC use this wrapper. -->
+    <dependency>
+      <groupId>net.ttddyy</groupId>
+      <artifactId>datasource-proxy</artifactId>
+      <version>1.11.0</version>
+    </dependency>
+    <dependency>
+      <groupId>io.opentelemetry.instrumentation</groupId>
+      <artifactId>opentelemetry-jdbc</artifactId>
+      <version>2.15.0-alpha</version>
+    </dependency>
+    <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
     </dependency>
@@ -117,6 +139,11 @@
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
         <version>3.13.0</version>
+        <configuration>
+          <excludes>
+            <exclude>${driver.excluded}</exclude>
+          </excludes>
+        </configuration>
       </plugin>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>

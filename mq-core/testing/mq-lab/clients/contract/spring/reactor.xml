@@ -10,6 +10,7 @@
   <modules>
     <module>../../../../../../target/spring-starter</module>
     <module>../../../../../../target/spring-starter/example</module>
+    <module>../../../../../../target/spring-starter/shardingsphere</module>
     <module>pom.xml</module>
   </modules>
 </project>

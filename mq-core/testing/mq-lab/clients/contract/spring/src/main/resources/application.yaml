@@ -27,3 +27,6 @@ spring:
 spring:
   config.activate.on-profile: jooq
   autoconfigure.exclude: ${frameworks.jpa},${frameworks.mybatis}
+---
+spring.config.activate.on-profile: batch
+mybatis.executor-type: batch

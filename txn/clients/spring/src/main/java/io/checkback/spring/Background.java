@@ -1,16 +1,19 @@
 package io.checkback.spring;
 
+import java.time.Duration;
+import java.util.Collection;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
 
-/** The starter's daemon threads. Each consumer has one, and each slow handler up to two. Idle threads end. */
+/** The starter's daemon threads. Idle ones end. */
 final class Background {
-    private static final ExecutorService WORKERS = Executors.newCachedThreadPool(Background::newThread);
+    private static final ExecutorService THREADS = Executors.newCachedThreadPool(Background::newThread);
     private static final ScheduledThreadPoolExecutor TIMER = new ScheduledThreadPoolExecutor(1, Background::newThread);
 
     static {
@@ -21,38 +24,39 @@ final class Background {
 
     private Background() {}
 
+    static void run(Runnable task) {
+        THREADS.execute(task);
+    }
+
+    static <T> CompletableFuture<T> start(Supplier<T> task) {
+        return CompletableFuture.supplyAsync(task, THREADS);
+    }
+
+    /** Calls the action concurrently, and waits for all calls. */
+    static <E> void forEach(Collection<E> elements, Consumer<E> action) {
+        var calls = elements.stream().map(element -> CompletableFuture.runAsync(() -> action.accept(element), THREADS));
+        CompletableFuture.allOf(calls.toArray(CompletableFuture<?>[]::new)).join();
+    }
+
     /** Repeats a task, which may block, with a pause before each run. Returns the action that ends the repetition. */
-    static Runnable repeat(long pauseMs, Runnable task) {
+    static Runnable repeat(Duration pause, Runnable task) {
         var end = new CountDownLatch(1);
         Runnable loop = () -> {
             do {
                 task.run();
-            } while (!endsWithin(end, pauseMs));
+            } while (!endsWithin(end, pause));
         };
-        var start = TIMER.schedule(() -> WORKERS.execute(loop), pauseMs, TimeUnit.MILLISECONDS);
+        var start = TIMER.schedule(() -> run(loop), pause.toMillis(), TimeUnit.MILLISECONDS);
         return () -> {
             start.cancel(false);
             end.countDown();
         };
     }
 
-    /** Runs the task in the background. Returns false if it throws or times out. A timeout does not cancel it. */
-    static boolean succeedsWithin(long timeoutMs, Runnable task) {
-        try {
-            WORKERS.submit(task).get(timeoutMs, TimeUnit.MILLISECONDS);
-            return true;
-        } catch (ExecutionException | TimeoutException failure) {
-            return false;
-        } catch (InterruptedException interrupted) {
-            Thread.currentThread().interrupt();
-            return false;
-        }
-    }
-
     /** Waits for the latch. Returns true if it opens within the timeout, or if this thread is interrupted. */
-    static boolean endsWithin(CountDownLatch end, long timeoutMs) {
+    static boolean endsWithin(CountDownLatch end, Duration timeout) {
         try {
-            return end.await(timeoutMs, TimeUnit.MILLISECONDS);
+            return end.await(timeout.toMillis(), TimeUnit.MILLISECONDS);
         } catch (InterruptedException interrupted) {
             Thread.currentThread().interrupt();
             return true;

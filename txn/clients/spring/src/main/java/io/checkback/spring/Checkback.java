@@ -56,9 +56,10 @@ public class Checkback {
             tracing.inject(properties);
         }
         var row = new OutboxRow(group, topic, encode(payload), properties, options);
-        if (options.orderKey() != null && database.jpa() != null) {
+        database.flushMyBatis();
+        if (options.orderKey() != null) {
             // All writers must lock their own rows before the order key, or they deadlock.
-            database.jpa().flush();
+            database.flushJpa();
         }
         row.insert(database.outboxJdbc());
     }

@@ -1,6 +1,8 @@
 package io.checkback.spring;
 
-import io.micrometer.core.instrument.binder.MeterBinder;
+import io.micrometer.core.instrument.MeterRegistry;
+import java.util.Locale;
+import java.util.Optional;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
@@ -13,6 +15,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.util.ClassUtils;
+import org.springframework.util.function.SingletonSupplier;
 
 /** Creates the starter's beans for the primary transaction manager. An application's own beans replace them. */
 @AutoConfiguration
@@ -33,8 +36,9 @@ public class CheckbackAutoConfiguration {
 
     @Bean
     @ConditionalOnMissingBean
-    RocketMqClients checkbackClients(CheckbackProperties properties, TracePropagation tracing) {
-        return new RocketMqClients(properties, tracing);
+    InboxConsumerFactory checkbackConsumerFactory(
+            CheckbackProperties properties, TracePropagation tracing, ObjectProvider<DeliveryObserver> observers) {
+        return new InboxConsumerFactory(properties, tracing, observers.orderedStream().toList());
     }
 
     @Bean
@@ -53,19 +57,19 @@ public class CheckbackAutoConfiguration {
     @Bean
     @ConditionalOnMissingBean(TestOutbox.class)
     InboxConsumers checkbackInboxConsumers(
-            ConfigurableListableBeanFactory beans, RocketMqClients clients, Inbox inbox, PayloadCodec codec) {
-        return new InboxConsumers(beans, clients, inbox, codec);
+            ConfigurableListableBeanFactory beans, InboxConsumerFactory factory, Inbox inbox, PayloadCodec codec) {
+        return new InboxConsumers(beans, factory, inbox, codec);
     }
 
     @Configuration(proxyBeanMethods = false)
-    @ConditionalOnClass(MeterBinder.class)
+    @ConditionalOnClass(MeterRegistry.class)
     static class Metrics {
         @Bean
-        MeterBinder checkbackMetrics(RocketMqClients clients) {
-            return registry -> {
-                clients.timers = (name, duration, tags) -> registry.timer(name, tags).record(duration);
-                registry.gauge("checkback.consumer.stuck.queues", clients, RocketMqClients::stuckQueues);
-            };
+        DeliveryObserver checkbackMetrics(ObjectProvider<MeterRegistry> registries) {
+            var registry = SingletonSupplier.of(() -> Optional.ofNullable(registries.getIfUnique()));
+            return (group, message, outcome, duration) -> registry.obtain().ifPresent(it -> it
+                    .timer("checkback.consume", "group", group, "topic", message.topic(), "outcome", outcome.name().toLowerCase(Locale.ROOT))
+                    .record(duration));
         }
     }
 
@@ -74,9 +78,9 @@ public class CheckbackAutoConfiguration {
     @ConditionalOnProperty(name = "management.health.checkback.enabled", matchIfMissing = true)
     static class Boot3Health {
         @Bean
-        org.springframework.boot.actuate.health.HealthIndicator checkbackHealthIndicator(RocketMqClients clients) {
+        org.springframework.boot.actuate.health.HealthIndicator checkbackHealthIndicator(InboxConsumerFactory factory) {
             return () -> {
-                var problems = clients.problems();
+                var problems = factory.problems();
                 var status = problems.isEmpty() ? "UP" : "DOWN";
                 return org.springframework.boot.actuate.health.Health.status(status).withDetails(problems).build();
             };
@@ -88,9 +92,9 @@ public class CheckbackAutoConfiguration {
     @ConditionalOnProperty(name = "management.health.checkback.enabled", matchIfMissing = true)
     static class Boot4Health {
         @Bean
-        org.springframework.boot.health.contributor.HealthIndicator checkbackHealthContributor(RocketMqClients clients) {
+        org.springframework.boot.health.contributor.HealthIndicator checkbackHealthContributor(InboxConsumerFactory factory) {
             return () -> {
-                var problems = clients.problems();
+                var problems = factory.problems();
                 var status = problems.isEmpty() ? "UP" : "DOWN";
                 return org.springframework.boot.health.contributor.Health.status(status).withDetails(problems).build();
             };

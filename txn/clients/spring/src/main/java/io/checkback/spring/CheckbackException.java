@@ -4,11 +4,11 @@ package io.checkback.spring;
 public class CheckbackException extends RuntimeException {
     private static final long serialVersionUID = 1;
 
-    CheckbackException(String message) {
+    public CheckbackException(String message) {
         super(message);
     }
 
-    CheckbackException(String message, Throwable cause) {
+    public CheckbackException(String message, Throwable cause) {
         super(message, cause);
     }
 }

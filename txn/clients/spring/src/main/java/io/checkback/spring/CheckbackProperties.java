@@ -1,31 +1,53 @@
 package io.checkback.spring;
 
+import java.net.URI;
 import java.time.Duration;
+import java.util.List;
+import java.util.stream.Stream;
 import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.bind.DefaultValue;
+import org.springframework.util.Assert;
+import org.springframework.util.StringUtils;
 
 /**
  * The properties below {@code checkback}.
  *
- * @param nameServer Addresses of the name servers, as host:port, separated by semicolons. Only consumers use them.
+ * @param broker gRPC addresses of the brokers, as host:port, separated by semicolons. Only consumers use them.
  * @param group Producer group of the published messages, as given to txn-relay with --group.
  * @param accessKey Name of the broker's user.
  * @param secretKey Password of the broker's user.
- * @param tlsCaFile PEM file of the CA that signed the servers' certificates. Setting it turns TLS on.
- * @param requestTimeout How long a consumer waits for a name server or for the response to a heartbeat.
+ * @param tlsCaFile PEM file of the CA that signed the brokers' certificates. Setting it turns TLS on.
+ * @param requestTimeout How long a consumer waits for the broker's response.
+ * @param invisibleTime Time after which the broker delivers a message again after a failure or a crash.
  */
 @ConfigurationProperties("checkback")
 public record CheckbackProperties(
-        @DefaultValue("127.0.0.1:9876") String nameServer,
+        @DefaultValue("127.0.0.1:8081") String broker,
         @DefaultValue("default") String group,
         String accessKey,
         String secretKey,
         String tlsCaFile,
-        @DefaultValue("3s") Duration requestTimeout) {
+        @DefaultValue("3s") Duration requestTimeout,
+        @DefaultValue("30s") Duration invisibleTime) {
+
+    /** Throws for settings with which a consumer cannot work, or would reveal its credentials. */
+    List<URI> brokerAddresses() {
+        Assert.isTrue(invisibleTime.toSeconds() >= 1 && invisibleTime.toHours() < 12,
+                "checkback.invisible-time must be at least a second, and less than 12 hours");
+        Assert.isTrue(StringUtils.hasText(accessKey) == StringUtils.hasText(secretKey),
+                "set both checkback.access-key and checkback.secret-key, or neither");
+        return Stream.of(broker.split(";")).map(String::strip).map(address -> {
+            Assert.isTrue(address.matches("([\\w.-]+|\\[[\\w:.]+]):\\d{1,5}"), "checkback.broker: expected host:port, got " + address);
+            boolean isLoopback = address.matches("(localhost|127(\\.\\d+){3}|\\[::1]):\\d+");
+            Assert.isTrue(isLoopback || !StringUtils.hasText(accessKey) || StringUtils.hasText(tlsCaFile),
+                    "credentials for " + address + " need TLS: set checkback.tls-ca-file");
+            return URI.create("//" + address);
+        }).toList();
+    }
 
     /** Omits the secret key. */
     @Override
     public String toString() {
-        return "CheckbackProperties[nameServer=" + nameServer + ", group=" + group + "]";
+        return "CheckbackProperties[broker=" + broker + ", group=" + group + "]";
     }
 }

@@ -15,6 +15,10 @@ final class Database {
     static final String MIGRATION_ADVICE = "apply the migration that `txn-relay schema` prints";
     private static final boolean HAS_JPA =
             ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", Database.class.getClassLoader());
+    private static final boolean HAS_MYBATIS =
+            ClassUtils.isPresent("org.mybatis.spring.SqlSessionHolder", Database.class.getClassLoader());
+    private static final boolean HAS_HIKARI =
+            ClassUtils.isPresent("com.zaxxer.hikari.HikariDataSource", Database.class.getClassLoader());
 
     private final PlatformTransactionManager transactions;
     private final DataSource dataSource;
@@ -29,15 +33,13 @@ final class Database {
         jdbc = new JdbcTemplate(dataSource);
     }
 
-    /** Returns a template whose statements run in the current transaction, and rejects them if they would not. */
-    JdbcTemplate inTransaction() {
-        if (!TransactionSynchronizationManager.hasResource(dataSource)) {
-            throw new CheckbackException("the transaction does not expose its JDBC connection: configure a JpaDialect");
+    /** Returns the template for the inbox's tables in the current transaction. */
+    JdbcTemplate inboxJdbc() {
+        if (!hasOpenTransaction()) {
+            throw new DatabaseUnavailableException("the transaction has no JDBC connection without autocommit:"
+                    + " configure a JpaDialect, and keep the manager's transaction synchronization on", null);
         }
-        if (Boolean.TRUE.equals(jdbc.execute(Connection::getAutoCommit))) {
-            throw new CheckbackException("the transaction's connection is in autocommit mode: turn autocommit off");
-        }
-        return jdbc();
+        return ShardRouters.ADAPTER == null ? ShardRouters.rejectShardingSphere(jdbc) : ShardRouters.ADAPTER.inboxJdbc(jdbc);
     }
 
     /** Synchronization ends before the afterCompletion callbacks, in which a {@code @TransactionalEventListener} runs. */
@@ -48,9 +50,20 @@ final class Database {
                 && Boolean.FALSE.equals(jdbc.execute(Connection::getAutoCommit));
     }
 
-    /** Returns null for a JDBC transaction manager. */
-    JpaSessions jpa() {
-        return HAS_JPA && transactions instanceof JpaTransactionManager ? new JpaSessions(transactions) : null;
+    void flushJpa() {
+        if (HAS_JPA && transactions instanceof JpaTransactionManager) {
+            JpaSessions.flush(transactions);
+        }
+    }
+
+    void flushMyBatis() {
+        if (HAS_MYBATIS) {
+            MyBatisSessions.flush();
+        }
+    }
+
+    PlatformTransactionManager transactions() {
+        return transactions;
     }
 
     /** Returns the DataSource to which Spring binds a transaction's connection. */
@@ -58,36 +71,29 @@ final class Database {
         return dataSource;
     }
 
-    /** Returns the template for the inbox's tables. On ShardingSphere, the transaction may then write to only one shard. */
-    JdbcTemplate jdbc() {
-        var sharded = shardingSphere();
-        return sharded == null ? jdbc : sharded.pin();
-    }
-
-    /** Returns the template for the outbox. On ShardingSphere, it leads to the shard of the transaction's writes. */
+    /** Returns the template for the outbox in the shard of the transaction's writes. */
     JdbcTemplate outboxJdbc() {
-        var sharded = shardingSphere();
-        if (sharded == null) {
-            return jdbc;
-        }
-        if (sharded.writes().only().isEmpty() && jpa() != null) {
-            // Only a write shows the shard, and JPA defers its writes.
-            jpa().flush();
-        }
-        return sharded.jdbcOfWrites();
+        var adapter = ShardRouters.ADAPTER;
+        return adapter == null ? ShardRouters.rejectShardingSphere(jdbc) : adapter.outboxJdbc(jdbc, this::flushJpa);
     }
 
-    /** Returns null unless the transaction's connection is one of ShardingSphere. */
-    private ShardingSphere shardingSphere() {
-        if (!ShardRouters.HAS_SHARDINGSPHERE || !TransactionSynchronizationManager.hasResource(dataSource)) {
-            return null;
+    /** Replaces the connections of Boot's default pool. They all lead to one server, and new ones may reach the new primary. */
+    void discardIdleConnections() {
+        if (HAS_HIKARI) {
+            HikariPools.discardIdle(dataSource);
         }
-        return jdbc.execute((Connection it) -> ShardingSphere.of(it, dataSource));
+    }
+
+    /** Frees the place of a connection that is still in use. */
+    void evict(Connection connection) {
+        if (HAS_HIKARI) {
+            HikariPools.evict(dataSource, connection);
+        }
     }
 
     Dialect dialect() {
         if (dialect == null) {
-            dialect = jdbc().execute((Connection it) ->
+            dialect = inboxJdbc().execute((Connection it) ->
                     Dialect.of(it.getMetaData().getDatabaseProductName(), it.getMetaData().getDatabaseProductVersion()));
         }
         return dialect;

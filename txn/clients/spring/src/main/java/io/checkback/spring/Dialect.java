@@ -1,17 +1,44 @@
 package io.checkback.spring;
 
-/** The inbox's statement that differs between databases. */
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.util.Collections;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.regex.Pattern;
+import org.springframework.core.io.ClassPathResource;
+
+/** The inbox's statements for one kind of database. The libraries of all languages share their files. */
 enum Dialect {
-    POSTGRESQL("SELECT ?, ?, ?, ?, ? WHERE current_setting('fsync') = 'on' AND set_config('synchronous_commit',"
-            + " CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END,"
-            + " true) <> 'off' ON CONFLICT (row_key) DO NOTHING"),
-    MYSQL("VALUES (?, ?, ?, ?, ?)");
+    POSTGRESQL("postgres.sql"),
+    MYSQL("mysql.sql");
 
-    /** If the key is taken, PostgreSQL inserts no row and MySQL reports a duplicate key. */
-    final String insertInbox;
+    private static final Pattern REPEATED_PART = Pattern.compile("\\{(.*)}");
+    private static final Pattern PARAMETER = Pattern.compile("\\$(\\w+)");
 
-    Dialect(String row) {
-        insertInbox = "INSERT INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id) " + row;
+    /** A statement with JDBC's placeholders, and the names of one row's parameters. */
+    record Sql(String text, List<String> parameters) {}
+
+    private record Key(String name, int rows) {}
+
+    private final Map<String, String> templates = new HashMap<>();
+    /** Has at most one entry of a statement for each size of a batch. */
+    private final Map<Key, Sql> statements = new ConcurrentHashMap<>();
+
+    Dialect(String file) {
+        try {
+            var sections = new ClassPathResource(file, Dialect.class).getContentAsString(UTF_8).split("-- name: ");
+            for (var section : List.of(sections).subList(1, sections.length)) {
+                var parts = section.split("\n", 2);
+                templates.put(parts[0], parts[1].replaceAll("(?m)^--.*", "").strip());
+            }
+        } catch (IOException cause) {
+            throw new UncheckedIOException(cause);
+        }
     }
 
     static Dialect of(String product, String version) {
@@ -23,5 +50,15 @@ enum Dialect {
             case "MySQL", "MariaDB" -> MYSQL;
             default -> throw new CheckbackException(product + " is not supported: use PostgreSQL, MySQL or MariaDB");
         };
+    }
+
+    Sql statement(String name, int rows) {
+        return statements.computeIfAbsent(new Key(name, rows), key -> {
+            var template = templates.get(name);
+            var parameters = PARAMETER.matcher(template).results().map(found -> found.group(1)).toList();
+            var text = REPEATED_PART.matcher(PARAMETER.matcher(template).replaceAll("?"))
+                    .replaceAll(part -> String.join(", ", Collections.nCopies(rows, part.group(1))));
+            return new Sql(text, parameters);
+        });
     }
 }

@@ -50,10 +50,6 @@ record DynamicDataSourceRouter(DynamicRoutingDataSource dataSource) implements S
         }
     }
 
-    RoutingKey routingKey() {
-        return new RoutingKey(DynamicDataSourceContextHolder::peek, dataSource::determineDataSource);
-    }
-
     /**
      * Rejects a name that does not select exactly one database. dynamic-datasource would fall back to the primary for
      * an unknown name, and would balance between the members of a group.

@@ -9,12 +9,13 @@ import java.lang.annotation.Target;
 /**
  * Consumes a topic through the {@link Inbox}. The method runs in the inbox's transaction and may publish. If it throws,
  * the transaction rolls back and the broker delivers the message again. Only changes in the inbox's database happen
- * once. The application does not start if {@code @Async} or {@code @Transactional} takes the method out of that
- * transaction. The isolation and timeout of its {@code @Transactional} apply.
+ * once. The application does not start if {@code @Async}, {@code @Retryable} or {@code @Transactional} would
+ * separate the method from that transaction. The isolation and timeout of its {@code @Transactional} apply. A call that
+ * exceeds the timeout, by default a minute, never commits.
  *
- * <p>The method returns void and has one parameter: a {@code byte[]}, a {@code String}, the official client's
- * {@code MessageExt}, or a type that the {@link PayloadCodec} reads. Text attributes may contain
- * {@code ${placeholders}}. The listeners of a group must agree on {@link #ordered} and {@link #concurrency}.
+ * <p>The method returns void and has one parameter: a {@code byte[]}, a {@code String}, a
+ * {@link ReceivedMessage}, or a type that the {@link PayloadCodec} reads. Text attributes may contain
+ * {@code ${placeholders}}. The listeners of a group must agree on {@link #ordered}.
  */
 @Documented
 @Retention(RetentionPolicy.RUNTIME)
@@ -43,6 +44,15 @@ public @interface InboxListener {
      */
     String shard() default "";
 
-    /** The most listeners of the group that run at once in this process. Each holds a database connection. */
+    /** A SpEL expression like {@link #shard} for a business key. Only the first message with each key and tag is handled. */
+    String key() default "";
+
+    /**
+     * If this is set, the parameter is a {@code List} with up to this many messages, at most 32, that share one transaction.
+     * A batch that fails is rolled back and split, so only a message that fails alone uses a retry.
+     */
+    int batchSize() default 0;
+
+    /** The most calls of the method that run at once in this process. Each holds a database connection. */
     String concurrency() default "" + ConsumerOptions.DEFAULT_CONCURRENCY;
 }

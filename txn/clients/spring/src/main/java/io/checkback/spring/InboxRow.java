@@ -6,63 +6,64 @@ import static java.util.Objects.requireNonNullElse;
 import java.nio.ByteBuffer;
 import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
-import java.sql.Types;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.HexFormat;
+import java.util.Map;
+import java.util.function.Function;
 import java.util.zip.CRC32;
-import org.apache.rocketmq.common.MixAll;
-import org.apache.rocketmq.common.message.MessageConst;
-import org.apache.rocketmq.common.message.MessageExt;
-import org.springframework.jdbc.core.SqlParameterValue;
 
-/** The row of {@code checkback_inbox} that identifies a message in all of its deliveries. Knows no database. */
-record InboxRow(String group, String topic, String tag, String key, String messageId, String identity, long bornMs) {
+/**
+ * The row of {@code checkback_inbox} that identifies a message in all of its deliveries. Knows no database.
+ *
+ * @param messageId null unless the key is a business key
+ */
+record InboxRow(long subscriptionId, long bornMs, byte[] rowKey, byte[] messageId) {
     /** The width of {@code message_id} on MySQL. */
     private static final int MAX_IDENTITY_BYTES = 1024;
-    private static final String DELAY_PROPERTY = "CHECKBACK_DELAY_MS";
 
-    InboxRow {
-        if (messageId == null || messageId.isEmpty()) {
-            throw new CheckbackException("a message of " + topic + " has no id, which the inbox needs");
-        }
-        if (key.isEmpty()) {
-            throw new CheckbackException("the inbox key of message " + messageId + " is empty");
+    /** {@code businessKey} may be null. */
+    static InboxRow of(String group, ReceivedMessage message, Function<ReceivedMessage, String> businessKey) {
+        var identity = message.id() + "#" + HexFormat.of().toHexDigits((int) fingerprintOf(message));
+        var key = businessKey == null ? identity : businessKey.apply(message);
+        if (message.id() == null || message.id().isEmpty() || key == null || key.isEmpty()) {
+            throw new CheckbackException("message " + message.id() + " of " + message.topic() + " has no id or no key for the inbox");
         }
         if (bytes(identity).length > MAX_IDENTITY_BYTES) {
-            throw new CheckbackException("the id and the fingerprint of message " + messageId + " take "
-                    + bytes(identity).length + " bytes, but the limit is " + MAX_IDENTITY_BYTES);
+            throw new CheckbackException("the id and its fingerprint take " + bytes(identity).length
+                    + " bytes, but the limit is " + MAX_IDENTITY_BYTES);
         }
+        var digest = digest(group, message.topic(), requireNonNullElse(message.tag(), ""), key);
+        boolean isIdentity = key.equals(identity);
+        return new InboxRow(subscriptionId(group, message.topic()), bornMsWithDelay(message),
+                rowKey(isIdentity ? message.id() : "", key, digest), isIdentity ? null : bytes(identity));
     }
 
-    static InboxRow of(String group, MessageExt message) {
-        var id = requireNonNullElse(
-                message.getProperty(MessageConst.PROPERTY_UNIQ_CLIENT_MESSAGE_ID_KEYIDX), message.getMsgId());
-        var topic = message.getTopic().startsWith(MixAll.RETRY_GROUP_TOPIC_PREFIX)
-                ? requireNonNullElse(message.getProperty(MessageConst.PROPERTY_RETRY_TOPIC), message.getTopic())
-                : message.getTopic();
-        var identity = "%s#%08x".formatted(id, fingerprintOf(message));
-        var tag = requireNonNullElse(message.getTags(), "");
-        return new InboxRow(group, topic, tag, identity, id, identity, bornMsWithDelay(message));
+    Map<String, Object> parameters(long nowMs) {
+        var values = new HashMap<String, Object>(
+                Map.of("subscription_id", subscriptionId, "now_ms", nowMs, "born_ms", bornMs, "row_key", rowKey));
+        values.put("message_id", messageId);
+        return values;
     }
 
-    /** Returns 0 if the message has no born time. */
-    private static long bornMsWithDelay(MessageExt message) {
-        long bornMs = message.getBornTimestamp();
-        return bornMs > 0 ? bornMs + Math.min(delayMsOf(message), Long.MAX_VALUE - bornMs) : 0;
+    /** A message without a born time counts as sent now. */
+    private static long bornMsWithDelay(ReceivedMessage message) {
+        long bornMs = message.bornMs();
+        return bornMs > 0 ? bornMs + Math.min(delayMsOf(message), Long.MAX_VALUE - bornMs) : System.currentTimeMillis();
     }
 
-    private static long delayMsOf(MessageExt message) {
+    private static long delayMsOf(ReceivedMessage message) {
         try {
-            return Math.max(0, Long.parseLong(requireNonNullElse(message.getProperty(DELAY_PROPERTY), "0")));
+            return Math.max(0, Long.parseLong(message.properties().getOrDefault(ReceivedMessage.DELAY_PROPERTY, "0")));
         } catch (NumberFormatException malformed) {
             return 0;
         }
     }
 
-    private static long fingerprintOf(MessageExt message) {
-        var keys = Arrays.stream(requireNonNullElse(message.getKeys(), "").split(" ")).filter(key -> !key.isEmpty());
+    private static long fingerprintOf(ReceivedMessage message) {
+        var keys = Arrays.stream(String.join(" ", message.keys()).split(" ")).filter(key -> !key.isEmpty());
         var crc = new CRC32();
-        crc.update(requireNonNullElse(message.getBody(), new byte[0]));
+        crc.update(message.body());
         keys.mapToLong(InboxRow::checksum).distinct().sorted()
                 .forEachOrdered(entry -> crc.update(ByteBuffer.allocate(Integer.BYTES).putInt((int) entry).array()));
         return crc.getValue();
@@ -74,46 +75,31 @@ record InboxRow(String group, String topic, String tag, String key, String messa
         return crc.getValue();
     }
 
-    InboxRow withKey(String businessKey) {
-        return new InboxRow(group, topic, tag, businessKey, messageId, identity, bornMs);
-    }
-
-    /** A message without a born time counts as sent now. */
-    long bornMsOr(long nowMs) {
-        return bornMs > 0 ? bornMs : nowMs;
-    }
-
-    long subscriptionId() {
+    private static long subscriptionId(String group, String topic) {
         var hashes = ByteBuffer.allocate(Long.BYTES)
                 .put(sha256().digest(bytes(group)), 0, 4)
                 .put(sha256().digest(bytes(topic)), 0, 4);
         return hashes.getLong(0) & Long.MAX_VALUE;
     }
 
-    byte[] rowKey() {
-        if (key.equals(identity) && messageId.length() >= 32 && messageId.chars().allMatch(HexFormat::isHexDigit)) {
+    private static byte[] rowKey(String messageId, String key, byte[] digest) {
+        if (messageId.length() >= 32 && messageId.chars().allMatch(HexFormat::isHexDigit)) {
             // The id's time and counter keep the rows roughly in time order. The ids of gRPC clients have 34 digits.
             var digits = messageId.length() == 34
                     ? messageId.substring(18, 26) + messageId.substring(30)
                     : messageId.substring(messageId.length() - 12);
-            return ByteBuffer.allocate(6 + 9).put(HexFormat.of().parseHex(digits)).put(digest(), 0, 9).array();
+            return ByteBuffer.allocate(6 + 9).put(HexFormat.of().parseHex(digits)).put(digest, 0, 9).array();
         }
         var text = bytes(key);
         int length = Math.min(text.length, 32);
-        return ByteBuffer.allocate(1 + length + 16).put((byte) 0xFF).put(text, 0, length).put(digest(), 0, 16).array();
+        return ByteBuffer.allocate(1 + length + 16).put((byte) 0xFF).put(text, 0, length).put(digest, 0, 16).array();
     }
 
-    Object[] columns(long createdMs) {
-        // For a null without a type, Spring may ask the server for the parameter's type.
-        Object identityOrNull = key.equals(identity) ? new SqlParameterValue(Types.VARBINARY, null) : bytes(identity);
-        return new Object[] {subscriptionId(), createdMs, bornMsOr(createdMs), rowKey(), identityOrNull};
-    }
-
-    private byte[] digest() {
+    private static byte[] digest(String... parts) {
         var digest = sha256();
-        for (var part : new byte[][] {bytes(group), bytes(topic), bytes(tag), bytes(key)}) {
-            digest.update(ByteBuffer.allocate(Integer.BYTES).putInt(part.length).array());
-            digest.update(part);
+        for (var part : parts) {
+            digest.update(ByteBuffer.allocate(Integer.BYTES).putInt(bytes(part).length).array());
+            digest.update(bytes(part));
         }
         return digest.digest();
     }

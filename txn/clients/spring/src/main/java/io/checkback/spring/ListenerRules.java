@@ -5,14 +5,14 @@ import static org.springframework.beans.factory.annotation.BeanFactoryAnnotation
 import static org.springframework.core.annotation.AnnotatedElementUtils.hasAnnotation;
 import static org.springframework.util.StringUtils.hasText;
 
+import java.lang.reflect.AnnotatedElement;
 import java.lang.reflect.Method;
-import java.sql.Connection;
 import java.util.Set;
-import javax.sql.DataSource;
 import org.springframework.beans.factory.NoSuchBeanDefinitionException;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.config.EmbeddedValueResolver;
-import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.core.annotation.MergedAnnotations;
+import org.springframework.core.annotation.MergedAnnotations.SearchStrategy;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionManager;
@@ -20,9 +20,6 @@ import org.springframework.transaction.annotation.AnnotationTransactionAttribute
 import org.springframework.transaction.annotation.TransactionManagementConfigurer;
 import org.springframework.transaction.interceptor.NoRollbackRuleAttribute;
 import org.springframework.transaction.interceptor.RuleBasedTransactionAttribute;
-import org.springframework.transaction.interceptor.TransactionAttribute;
-import org.springframework.transaction.interceptor.TransactionInterceptor;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.Assert;
 
 /** Rejects an {@link InboxListener} that cannot be called, or that would run outside of the inbox's transaction. */
@@ -31,6 +28,10 @@ record ListenerRules(ConfigurableListableBeanFactory beans, TransactionManager i
             TransactionDefinition.PROPAGATION_REQUIRES_NEW,
             TransactionDefinition.PROPAGATION_NOT_SUPPORTED,
             TransactionDefinition.PROPAGATION_NEVER);
+    private static final Set<String> RETRY_ANNOTATIONS = Set.of(
+            "org.springframework.resilience.annotation.Retryable",
+            "org.springframework.retry.annotation.Retryable",
+            "io.github.resilience4j.retry.annotation.Retry");
 
     /** Returns the attributes that the inbox's transaction must have. */
     TransactionDefinition check(Class<?> type, Method method) {
@@ -38,6 +39,8 @@ record ListenerRules(ConfigurableListableBeanFactory beans, TransactionManager i
                 "an @InboxListener must have one parameter and return void: " + method);
         var rule = "the @InboxListener " + method + " must run in the inbox's transaction: ";
         Assert.state(!hasAnnotation(method, Async.class) && !hasAnnotation(type, Async.class), rule + "remove @Async");
+        Assert.state(!hasRetry(method) && !hasRetry(type),
+                rule + "a retry there would keep the writes of the failed try, so remove @Retryable. The consumer retries");
         var attributes = new AnnotationTransactionAttributeSource(false);
         attributes.setEmbeddedValueResolver(new EmbeddedValueResolver(beans));
         var transactional = attributes.getTransactionAttribute(method, type);
@@ -56,27 +59,8 @@ record ListenerRules(ConfigurableListableBeanFactory beans, TransactionManager i
         return transactional;
     }
 
-    /** Makes a method fail if a handler calls it with less isolation than it declares. Spring would let it join. */
-    void checkCalledMethods(DataSource dataSource) {
-        for (var interceptor : beans.getBeansOfType(TransactionInterceptor.class).values()) {
-            var attributes = interceptor.getTransactionAttributeSource();
-            interceptor.setTransactionAttributeSource((method, type) -> {
-                var attribute = attributes.getTransactionAttribute(method, type);
-                if (attribute != null && lacksIsolation(dataSource, type, attribute)) {
-                    throw new CheckbackException(method + " declares a higher isolation than the inbox's transaction has:"
-                            + " set that isolation in a @Transactional on the @InboxListener");
-                }
-                return attribute;
-            });
-        }
-    }
-
-    private boolean lacksIsolation(DataSource dataSource, Class<?> type, TransactionAttribute attribute) {
-        return attribute.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT
-                && !LEAVING_PROPAGATIONS.contains(attribute.getPropagationBehavior())
-                && TransactionSynchronizationManager.getResource(dataSource) instanceof HandlerConnection
-                && transactionManager(type, attribute.getQualifier()) == inboxTransactions
-                && new JdbcTemplate(dataSource).execute(Connection::getTransactionIsolation) < attribute.getIsolationLevel();
+    private static boolean hasRetry(AnnotatedElement element) {
+        return RETRY_ANNOTATIONS.stream().anyMatch(MergedAnnotations.from(element, SearchStrategy.TYPE_HIERARCHY)::isPresent);
     }
 
     /** Finds the transaction manager in the same order as Spring does for {@code @Transactional}. */

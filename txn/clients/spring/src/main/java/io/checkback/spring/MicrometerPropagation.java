@@ -7,7 +7,7 @@ import io.micrometer.tracing.Tracer;
 import io.micrometer.tracing.propagation.Propagator;
 import java.util.Map;
 import java.util.Set;
-import org.apache.rocketmq.common.message.Message;
+import java.util.function.Supplier;
 import org.springframework.beans.factory.BeanFactory;
 
 /** Propagates traces with Micrometer Tracing. That library is optional, so its use is kept in this class. */
@@ -35,19 +35,18 @@ record MicrometerPropagation(Tracer tracer, Propagator propagator) implements Tr
     }
 
     @Override
-    public void runInContext(Message message, Runnable handler) {
-        if (message.getProperty(TRACEPARENT) == null) {
-            handler.run();
-            return;
+    public <T> T runInContext(ReceivedMessage message, Supplier<T> handler) {
+        if (!message.properties().containsKey(TRACEPARENT)) {
+            return handler.get();
         }
         // Micrometer extracts a context only as the parent of a new span.
-        var span = propagator.extract(message, Message::getProperty)
-                .name("process " + message.getTopic())
+        var span = propagator.extract(message.properties(), Map::get)
+                .name("process " + message.topic())
                 .kind(Span.Kind.CONSUMER)
                 .start();
         var scope = tracer.withSpan(span);
         try (scope) {
-            handler.run();
+            return handler.get();
         } catch (RuntimeException failure) {
             span.error(failure);
             throw failure;

@@ -2,16 +2,17 @@ package io.checkback.spring;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.google.gson.Gson;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.SQLException;
 import java.sql.Types;
 import java.util.Map;
-import org.apache.rocketmq.remoting.protocol.RemotingSerializable;
 import org.springframework.jdbc.core.JdbcTemplate;
 
 /** A row of {@code checkback_outbox}. The table's constraints validate it. Its properties include the trace context. */
 record OutboxRow(String group, String topic, byte[] body, Map<String, String> properties, PublishOptions options) {
+    static final Gson JSON = new Gson().newBuilder().disableHtmlEscaping().create();
     private static final String COLUMNS = "producer_group, topic, body, tag, message_keys, properties, delay_ms, order_key";
     private static final String INSERT = "INSERT INTO checkback_outbox (" + COLUMNS + ") VALUES (?, ?, ?, ?, ?, ?, ?, ?)";
     private static final String MYSQL_LOCK_KEY = "INSERT INTO checkback_outbox_key (producer_group, topic, order_key)"
@@ -64,7 +65,7 @@ record OutboxRow(String group, String topic, byte[] body, Map<String, String> pr
         statement.setBytes(3, body);
         statement.setString(4, options.tag());
         statement.setString(5, options.keys().isEmpty() ? null : String.join(" ", options.keys()));
-        statement.setString(6, properties.isEmpty() ? null : RemotingSerializable.toJson(properties, false));
+        statement.setString(6, properties.isEmpty() ? null : JSON.toJson(properties));
         if (options.delay().isZero()) {
             statement.setNull(7, Types.BIGINT);
         } else {

@@ -5,7 +5,6 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import org.apache.rocketmq.common.message.MessageConst;
 import org.springframework.util.Assert;
 
 /**
@@ -28,7 +27,7 @@ public record PublishOptions(
         Assert.notNull(delay, "the delay is null: use Duration.ZERO for none");
         keys.forEach(key -> Assert.doesNotContain(key, " ", "a key must not contain a space"));
         for (var name : properties.keySet()) {
-            Assert.isTrue(!name.startsWith("CHECKBACK_") && !MessageConst.STRING_HASH_SET.contains(name),
+            Assert.isTrue(!name.matches("TAGS|KEYS|UNIQ_KEY|PGROUP|TRAN_MSG|DELAY|(TIMER|CHECKBACK)_.*"),
                     () -> "the property " + name + " is reserved: choose another name");
         }
         // These two characters separate properties on the wire.

@@ -15,21 +15,13 @@ final class SqlErrors {
 
     /** The database ended the transaction in favour of a concurrent one. MySQL's deadlock has the state 40001. */
     static boolean isConflict(Throwable failure) {
-        return hasState(failure, "40001") || hasState(failure, "40P01") || hasMySqlCode(failure, Set.of(1020));
+        return hasState(failure, "40001") || hasState(failure, "40P01") || hasMySqlCode(failure, Set.of(1020, 3101))
+                // Group Replication aborts a commit with 1180, which stands for any error of InnoDB.
+                || has(failure, error -> error.getErrorCode() == 1180 && error.toString().contains("Lock deadlock"));
     }
 
     static boolean isReadOnly(Throwable failure) {
-        return hasState(failure, "25006") || hasMySqlCode(failure, Set.of(1290, 1836));
-    }
-
-    /** Recognises a connection error, except for "too many connections" (08004), which a reachable server sends. */
-    static boolean isUnreachable(Throwable failure) {
-        return hasState(failure, "08") && !hasState(failure, "08004");
-    }
-
-    /** The server lacks a function, or the user may not call it. */
-    static boolean isUnsupported(Throwable failure) {
-        return hasState(failure, "42") || hasState(failure, "0A");
+        return hasState(failure, "25006") || hasMySqlCode(failure, Set.of(1290, 1792, 1836));
     }
 
     private static boolean hasState(Throwable failure, String prefix) {

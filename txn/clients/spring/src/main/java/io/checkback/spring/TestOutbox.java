@@ -9,7 +9,6 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import javax.sql.DataSource;
-import org.apache.rocketmq.remoting.protocol.RemotingSerializable;
 import org.springframework.jdbc.core.JdbcTemplate;
 
 /**
@@ -48,7 +47,7 @@ public final class TestOutbox {
         var json = row.getString("properties");
         var properties = new HashMap<String, String>();
         if (json != null) {
-            Map<?, ?> parsed = RemotingSerializable.fromJson(json, Map.class);
+            Map<?, ?> parsed = OutboxRow.JSON.fromJson(json, Map.class);
             parsed.forEach((name, value) -> properties.put(name.toString(), value.toString()));
         }
         return new PublishOptions(row.getString("tag"), keys == null ? List.of() : List.of(keys.split(" ")), properties,

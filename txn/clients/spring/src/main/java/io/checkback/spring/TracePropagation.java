@@ -1,7 +1,7 @@
 package io.checkback.spring;
 
 import java.util.Map;
-import org.apache.rocketmq.common.message.Message;
+import java.util.function.Supplier;
 
 /**
  * Carries the W3C trace context in the user properties {@code traceparent} and {@code tracestate}. The starter's bean
@@ -15,7 +15,7 @@ public interface TracePropagation {
     default void inject(Map<String, String> properties) {}
 
     /** Runs the handler in the context of the message, if it has one. */
-    default void runInContext(Message message, Runnable handler) {
-        handler.run();
+    default <T> T runInContext(ReceivedMessage message, Supplier<T> handler) {
+        return handler.get();
     }
 }

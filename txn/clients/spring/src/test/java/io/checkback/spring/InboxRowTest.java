@@ -5,43 +5,18 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import java.util.HexFormat;
-import org.apache.rocketmq.common.message.MessageAccessor;
-import org.apache.rocketmq.common.message.MessageExt;
+import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
 /** The identity of a message, as the SQL contract defines it. */
 class InboxRowTest {
-    private static final InboxRow EXPECTED = new InboxRow("points", "PAID", "", "ID#cbf43926", "ID", "ID#cbf43926", 0);
-
-    @Test
-    void keyIsTheUniqueIdWithTheUnsignedCrc() {
-        assertEquals(EXPECTED, InboxRow.of("points", message("PAID")));
-    }
-
-    @Test
-    void fingerprintMatchesTheExampleOfTheContract() {
-        var message = message("PAID");
-        message.setKeys("b a");
-        message.putUserProperty("x-acme-span", "1");
-        assertEquals("ID#83c9fa2a", InboxRow.of("points", message).identity());
-    }
-
-    @Test
-    void retryHasTheRowOfTheOriginal() {
-        var retry = message("%RETRY%points");
-        MessageAccessor.putProperty(retry, "RETRY_TOPIC", "PAID");
-        assertEquals(EXPECTED, InboxRow.of("points", retry));
-    }
-
     @Test
     void identityOver1024BytesIsRejected() {
-        var message = message("PAID");
-        MessageAccessor.putProperty(message, "UNIQ_KEY", "0".repeat(1015));
-        InboxRow.of("points", message);
-        MessageAccessor.putProperty(message, "UNIQ_KEY", "0".repeat(1016));
-        assertThrows(CheckbackException.class, () -> InboxRow.of("points", message));
+        InboxRow.of("points", message("0".repeat(1015), 0, "0"), null);
+        assertThrows(CheckbackException.class, () -> InboxRow.of("points", message("0".repeat(1016), 0, "0"), null));
     }
 
     @ParameterizedTest
@@ -56,17 +31,10 @@ class InboxRowTest {
                 + "ff726566756e642d6f662d6f726465722d313233343536372d666f722d52656ec389ed8ec72c419cd0ceff4c6e49b4a9af",
     })
     void rowMatchesTheVectorsOfTheContract(String id, String businessKey, String rowKey) {
-        var message = message("PAID");
-        message.setTags("card");
-        message.setKeys("a b");
-        MessageAccessor.putProperty(message, "UNIQ_KEY", id);
-        var row = InboxRow.of("points", message);
-        if (businessKey != null) {
-            row = row.withKey(businessKey);
-        }
+        var row = InboxRow.of("points", message(id, 0, "0"), businessKey == null ? null : message -> businessKey);
         assertEquals(4992809862300260070L, row.subscriptionId());
         assertEquals(rowKey, HexFormat.of().formatHex(row.rowKey()));
-        String messageId = row.columns(1)[4] instanceof byte[] bytes ? new String(bytes, UTF_8) : null;
+        String messageId = row.messageId() == null ? null : new String(row.messageId(), UTF_8);
         assertEquals(businessKey == null ? null : id + "#83c9fa2a", messageId);
     }
 
@@ -77,20 +45,13 @@ class InboxRowTest {
         "1000, soon, 1000",
         "1000, 9223372036854775807, 9223372036854775807",
         "1000, 9223372036854775808, 1000",
-        "0, 500, 0",
     })
     void validDelayIsAddedToTheBornTime(long bornMs, String delay, long expected) {
-        var message = message("PAID");
-        message.setBornTimestamp(bornMs);
-        message.putUserProperty("CHECKBACK_DELAY_MS", delay);
-        assertEquals(expected, InboxRow.of("points", message).bornMs());
+        assertEquals(expected, InboxRow.of("points", message("ID", bornMs, delay), null).bornMs());
     }
 
-    private static MessageExt message(String topic) {
-        var message = new MessageExt();
-        message.setTopic(topic);
-        message.setBody("123456789".getBytes(UTF_8));
-        MessageAccessor.putProperty(message, "UNIQ_KEY", "ID");
-        return message;
+    private static ReceivedMessage message(String id, long bornMs, String delay) {
+        var properties = Map.of("CHECKBACK_DELAY_MS", delay);
+        return new ReceivedMessage(id, "PAID", "123456789".getBytes(UTF_8), "card", List.of("b", "a"), properties, bornMs, 1);
     }
 }

@@ -10,6 +10,7 @@ import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.beans.factory.support.RootBeanDefinition;
 import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.retry.annotation.Retryable;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
@@ -59,9 +60,18 @@ class ListenerRulesTest {
         public void onShipped(String body) {}
     }
 
-    static class OtherConcurrency extends Plain {
-        @InboxListener(topic = "SHIPPED", group = "receipts", concurrency = "8")
-        public void onShipped(String body) {}
+    static class RetriedMethod extends Plain {
+        @Retryable
+        @Override
+        public void on(String body) {}
+    }
+
+    @Retryable
+    static class RetriedClass extends Plain {}
+
+    static class BatchWithoutList {
+        @InboxListener(topic = "PAID", group = "receipts", batchSize = 8)
+        public void on(String body) {}
     }
 
     static class ReadOnly extends Plain {
@@ -94,13 +104,15 @@ class ListenerRulesTest {
         assertRejected(ReadOnly.class, orders, "remove readOnly");
         assertRejected(NoRollback.class, orders, "remove noRollbackFor");
         assertRejected(OtherDataSource.class, orders, "cannot follow the @DS");
+        assertRejected(BatchWithoutList.class, orders, "must be a List");
+        assertRejected(RetriedMethod.class, orders, "remove @Retryable");
+        assertRejected(RetriedClass.class, orders, "remove @Retryable");
         assertRejected(Sharded.class, orders, "declare a ShardRouter bean");
     }
 
     @Test
     void listenersOfAGroupThatDisagreeAreRejected() {
         assertRejected(OtherOrder.class, orders, "must agree");
-        assertRejected(OtherConcurrency.class, orders, "must agree");
     }
 
     @Test

@@ -3,7 +3,6 @@ package io.checkback.spring;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import org.apache.rocketmq.client.impl.MQClientManager;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.actuate.health.HealthIndicator;
@@ -16,8 +15,8 @@ import org.springframework.context.annotation.Configuration;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.annotation.Transactional;
 
-/** An application without listeners, whose name server is down. */
-@SpringBootTest(classes = PublisherOnlyTest.Application.class, properties = "checkback.name-server=127.0.0.1:1")
+/** An application without listeners, whose broker is down. */
+@SpringBootTest(classes = PublisherOnlyTest.Application.class, properties = "checkback.broker=127.0.0.1:1")
 @ImportAutoConfiguration(CheckbackAutoConfiguration.class)
 class PublisherOnlyTest {
     @Autowired
@@ -35,7 +34,7 @@ class PublisherOnlyTest {
     @Transactional
     void publishStartsNoClient() {
         context.getBean(Checkback.class).publish("PAID", "7");
-        assertTrue(MQClientManager.getInstance().getFactoryTable().isEmpty());
+        assertTrue(context.getBean(InboxConsumerFactory.class).running.isEmpty());
     }
 
     @Test

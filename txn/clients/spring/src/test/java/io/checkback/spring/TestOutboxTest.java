@@ -5,7 +5,6 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
 import javax.sql.DataSource;
-import org.apache.rocketmq.client.impl.MQClientManager;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -50,8 +49,8 @@ class TestOutboxTest {
     }
 
     @Test
-    void noListenerStarts() {
-        assertTrue(MQClientManager.getInstance().getFactoryTable().isEmpty());
+    void noListenerStarts(@Autowired InboxConsumerFactory consumers) {
+        assertTrue(consumers.running.isEmpty());
     }
 
     @Test

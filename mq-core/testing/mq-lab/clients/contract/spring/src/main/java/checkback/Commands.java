@@ -1,21 +1,25 @@
 package checkback;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.stream.Collectors.joining;
 
 import io.checkback.spring.Checkback;
 import io.checkback.spring.ConsumerOptions;
 import io.checkback.spring.Inbox;
-import io.checkback.spring.RocketMqClients;
+import io.checkback.spring.InboxConsumer;
+import io.checkback.spring.InboxConsumerFactory;
+import io.checkback.spring.ReceivedMessage;
 import io.checkback.spring.TestOutbox;
 import io.opentelemetry.api.trace.Span;
+import java.util.Collections;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
-import org.apache.rocketmq.client.exception.MQClientException;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.flywaydb.core.Flyway;
 import org.springframework.context.ApplicationContext;
+import org.springframework.dao.DataAccessException;
 import org.springframework.transaction.TransactionDefinition;
+import org.springframework.util.Assert;
+import org.springframework.util.StringUtils;
 
 /** Executes the harness's commands with the beans of the application. */
 final class Commands {
@@ -24,7 +28,8 @@ final class Commands {
     private final Cases cases;
     /** The bodies whose handlers no longer fail. */
     private final Set<String> allowed = ConcurrentHashMap.newKeySet();
-    private volatile DefaultMQPushConsumer consumer;
+    private final AtomicInteger conflictRuns = new AtomicInteger();
+    private volatile InboxConsumer consumer;
 
     Commands(ApplicationContext context) {
         this.context = context;
@@ -34,7 +39,7 @@ final class Commands {
     }
 
     /** Returns the response, without the key. */
-    String execute(Run run) throws MQClientException {
+    String execute(Run run) {
         switch (run.name()) {
             case "record" -> {
                 return "published " + recordCases(run.key());
@@ -43,7 +48,7 @@ final class Commands {
                 return "rejected " + String.join(",", new Misuse(cases).run());
             }
             case "consume" -> consume(run);
-            case "close-consumer" -> consumer.shutdown();
+            case "close-consumer" -> consumer.close();
             case "migrate" -> migrate(run.arguments().get(0));
             default -> cases.run(run.name(), run.key());
         }
@@ -71,27 +76,29 @@ final class Commands {
         flyway.migrate();
     }
 
-    private void consume(Run run) throws MQClientException {
+    private void consume(Run run) {
         var transaction = orders.transaction();
         if (run.arguments().contains("isolation=serializable")) {
             transaction.setIsolationLevel(TransactionDefinition.ISOLATION_SERIALIZABLE);
         }
-        var inbox = context.getBean(Inbox.class).withTransaction(transaction);
-        var options = new ConsumerOptions(
+        transaction.setTimeout(Integer.parseInt(run.option("timeout").orElse("600")));
+        var base = context.getBean(Inbox.class).withTransaction(transaction);
+        var inbox = run.option("shards").map(names -> base.withShard(message -> shardOf(message.text(), names))).orElse(base);
+        var options = new ConsumerOptions(run.key(), cases.topic(), run.option("tags").orElse("*"),
                 run.arguments().contains("ordered=true"),
-                run.option("concurrency").map(Integer::parseInt).orElse(ConsumerOptions.DEFAULT.concurrency()));
-        consumer = context.getBean(RocketMqClients.class).consumer(run.key(), options, message -> {
-            var body = new String(message.getBody(), UTF_8);
-            var chosen = run.option("shards").map(names -> inbox.onShard(shardOf(body, names))).orElse(inbox);
-            boolean isNew = chosen.handle(run.key(), message, () -> handle(body, message.getUserProperty("test")));
-            System.out.println(body + (isNew ? " handled" : " duplicate"));
+                Integer.parseInt(run.option("concurrency").orElse("4")), Integer.parseInt(run.option("batch").orElse("1")));
+        // With tags, the effect shows which handler ran.
+        var suffix = run.option("tags").map(tags -> "-by-" + tags).orElse("");
+        var started = context.getBean(InboxConsumerFactory.class).create(options, inbox, messages -> {
+            messages.forEach(message -> obeyTestProperty(message, message.text() + suffix, messages.size()));
+            var rows = String.join(", ", Collections.nCopies(messages.size(), "(?)"));
+            orders.jdbc.update("INSERT INTO effects VALUES " + rows, messages.stream().map(it -> it.text() + suffix).toArray());
+            for (var sql : StringUtils.tokenizeToStringArray(messages.get(0).properties().get("finally"), ";")) {
+                Cases.swallow(DataAccessException.class, () -> orders.jdbc.execute(sql));
+            }
         });
-        if (!options.ordered()) {
-            // This client ignores the group's limit. Without retries, a used attempt shows as a dead letter.
-            consumer.setMaxReconsumeTimes(0);
-        }
-        consumer.subscribe(cases.topic(), "*");
-        consumer.start();
+        started.start();
+        consumer = started;
     }
 
     /** The body's last digit chooses one of two names. */
@@ -99,20 +106,30 @@ final class Commands {
         return names.split(",")[Character.digit(body.charAt(body.length() - 1), 10) % 2];
     }
 
-    private void handle(String body, String test) {
-        if ("stop".equals(test)) {
-            Run.stop(body);
-        } else if ("increment".equals(test)) {
-            int amount = orders.jdbc.queryForObject("SELECT amount FROM balance", Integer.class);
-            orders.jdbc.update("UPDATE balance SET amount = ?", amount + 1);
-        } else if ("count".equals(test)) {
-            System.out.println(body + " ran");
-        } else if ("trace".equals(test)) {
-            System.out.println(body + " trace " + Span.current().getSpanContext().getTraceId());
-        } else if ("fail".equals(test) && !allowed.contains(body)) {
-            System.out.println(body + " failed");
-            throw new IllegalStateException("the handler failed");
+    private void obeyTestProperty(ReceivedMessage message, String body, int batchSize) {
+        switch (message.properties().getOrDefault("test", "")) {
+            case "stop" -> Run.stop(body);
+            case "size" -> System.out.println(body + " size " + batchSize);
+            case "count" -> System.out.println(body + " ran");
+            case "trace" -> System.out.println(body + " trace " + Span.current().getSpanContext().getTraceId());
+            case "increment" -> {
+                int amount = orders.jdbc.queryForObject("SELECT amount FROM balance", Integer.class);
+                orders.jdbc.update("UPDATE balance SET amount = ?", amount + 1);
+            }
+            case "conflict" -> {
+                if (conflictRuns.incrementAndGet() == 3) {
+                    Run.stop(body);
+                }
+                orders.jdbc.update("UPDATE balance SET amount = amount + 1");
+            }
+            case "fail" -> {
+                if (!allowed.contains(body)) {
+                    System.out.println(body + " failed");
+                    throw new IllegalStateException("the handler failed");
+                }
+            }
+            case "fail-once" -> Assert.state(message.attempt() > 1, "the handler failed");
+            default -> {}
         }
-        orders.jdbc.update("INSERT INTO effects VALUES (?)", body);
     }
 }

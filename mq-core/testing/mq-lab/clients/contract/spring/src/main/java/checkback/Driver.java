@@ -2,11 +2,14 @@ package checkback;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import io.checkback.spring.DeliveryObserver;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.util.List;
+import java.util.Locale;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.context.annotation.Bean;
 
 /** Reads the harness's commands from stdin, runs each in a thread, and prints its outcome. The profile is the variant. */
 @SpringBootApplication(proxyBeanMethods = false)
@@ -25,6 +28,15 @@ public class Driver {
             }
         }
         System.exit(0);
+    }
+
+    @Bean
+    static DeliveryObserver printOutcomes() {
+        return (group, message, outcome, duration) -> {
+            if (outcome == DeliveryObserver.Outcome.HANDLED || outcome == DeliveryObserver.Outcome.DUPLICATE) {
+                System.out.println(message.text() + " " + outcome.name().toLowerCase(Locale.ROOT));
+            }
+        };
     }
 
     private static void execute(Commands commands, Run run) {

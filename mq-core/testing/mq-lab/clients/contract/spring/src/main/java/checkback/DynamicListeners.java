@@ -8,7 +8,6 @@ import io.checkback.spring.InboxListener;
 import java.util.List;
 import javax.sql.DataSource;
 import org.springframework.aop.Advisor;
-import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.beans.factory.config.BeanDefinition;
@@ -25,8 +24,6 @@ import org.springframework.stereotype.Component;
 public class DynamicListeners {
     @Autowired
     private JdbcTemplate jdbc;
-    @Autowired
-    private ObjectProvider<DynamicListeners> proxy;
 
     @Bean
     static DataSource dataSource(@Value("${spring.datasource.url}") String url,
@@ -50,11 +47,6 @@ public class DynamicListeners {
     @InboxListener(topic = "${driver.topic}", group = "annotation", tags = "annotation")
     public void inOther(String body) {
         jdbc.update("INSERT INTO effects VALUES (?)", body);
-    }
-
-    @InboxListener(topic = "${driver.topic}", group = "call", tags = "call")
-    public void callOther(String body) {
-        proxy.getObject().inOther(body);
     }
 
     @InboxListener(topic = "${driver.topic}", group = "expression", tags = "expression", shard = "payload")

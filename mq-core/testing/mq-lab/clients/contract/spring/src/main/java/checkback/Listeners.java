@@ -5,8 +5,8 @@ import jakarta.persistence.EntityManager;
 import jakarta.persistence.PersistenceContext;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.List;
 import org.hibernate.Session;
-import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.annotation.Profile;
 import org.springframework.core.NestedExceptionUtils;
@@ -16,6 +16,7 @@ import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.stereotype.Component;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** Listeners as an application with JPA on PostgreSQL writes them. A message's tag chooses one. */
@@ -24,8 +25,6 @@ import org.springframework.transaction.support.TransactionTemplate;
 public class Listeners {
     @Autowired
     private JdbcTemplate jdbc;
-    @Autowired
-    private ObjectProvider<Listeners> proxy;
     @PersistenceContext
     private EntityManager entities;
 
@@ -42,6 +41,21 @@ public class Listeners {
         throw new AssertionError("cannot handle " + body);
     }
 
+    public record Payment(String order, int amount) {}
+
+    @InboxListener(topic = "${driver.topic}", group = "batches", tags = "batches", batchSize = 8, key = "payload.order",
+            concurrency = "1")
+    public void addAll(List<Payment> payments) {
+        payments.forEach(it -> jdbc.update("INSERT INTO effects VALUES (?)", it.order() + ":" + it.amount()));
+    }
+
+    @InboxListener(topic = "${driver.topic}", group = "rollback-only", tags = "rollback-only")
+    @Transactional
+    public void markForRollback(String body) {
+        jdbc.update("INSERT INTO effects VALUES (?)", body);
+        TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
+    }
+
     @InboxListener(topic = "${driver.topic}", group = "misuse", tags = "misuse")
     public void misuse(String body) throws SQLException {
         jdbc.update("INSERT INTO effects VALUES (?)", body);
@@ -49,12 +63,11 @@ public class Listeners {
             switch (body) {
                 case "jdbc-commit" -> DataSourceUtils.getConnection(jdbc.getDataSource()).commit();
                 case "hibernate-commit" -> ((Session) entities.getDelegate()).getTransaction().commit();
-                case "second-manager" -> new TransactionTemplate(new JdbcTransactionManager(jdbc.getDataSource()))
+                default -> new TransactionTemplate(new JdbcTransactionManager(jdbc.getDataSource()))
                         .executeWithoutResult(status -> jdbc.execute("SELECT 1"));
-                default -> proxy.getObject().printAttributes(body);
             }
             throw new IllegalStateException("the second half failed");
-        } catch (RuntimeException failure) {
+        } catch (RuntimeException | SQLException failure) {
             System.out.println(body + " " + NestedExceptionUtils.getMostSpecificCause(failure).getMessage());
             throw failure;
         }

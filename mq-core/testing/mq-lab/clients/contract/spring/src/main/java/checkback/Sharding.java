@@ -1,11 +1,15 @@
 package checkback;
 
+import com.p6spy.engine.spy.P6DataSource;
 import com.zaxxer.hikari.HikariDataSource;
+import io.opentelemetry.api.OpenTelemetry;
+import io.opentelemetry.instrumentation.jdbc.datasource.JdbcTelemetry;
 import java.io.IOException;
 import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import javax.sql.DataSource;
+import net.ttddyy.dsproxy.support.ProxyDataSourceBuilder;
 import org.springframework.boot.jdbc.DataSourceBuilder;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
@@ -61,10 +65,15 @@ class Sharding {
         var file = Files.writeString(Path.of("shards.yaml"), yaml).toAbsolutePath();
         Class<? extends DataSource> type =
                 environment.matchesProfiles("jpa") ? HikariDataSource.class : SimpleDriverDataSource.class;
-        return DataSourceBuilder.create()
+        DataSource sharded = DataSourceBuilder.create()
                 .type(type)
                 .driverClassName("org.apache.shardingsphere.driver.ShardingSphereDriver")
                 .url("jdbc:shardingsphere:absolutepath:" + file)
                 .build();
+        if (!environment.matchesProfiles("wrapped")) {
+            return sharded;
+        }
+        var observed = ProxyDataSourceBuilder.create(new P6DataSource(sharded)).build();
+        return JdbcTelemetry.create(OpenTelemetry.noop()).wrap(observed);
     }
 }

@@ -1,5 +1,6 @@
-package io.checkback.spring;
+package io.checkback.spring.shardingsphere;
 
+import io.checkback.spring.CheckbackException;
 import java.util.Collections;
 import java.util.LinkedHashSet;
 import java.util.Locale;

@@ -1,6 +1,7 @@
-package io.checkback.spring;
+package io.checkback.spring.shardingsphere;
 
-import io.checkback.spring.ShardWrites.Shard;
+import io.checkback.spring.CheckbackException;
+import io.checkback.spring.shardingsphere.ShardWrites.Shard;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
@@ -83,11 +84,11 @@ final class ShardingSphere {
 
     private Shard namedShard() {
         var names = shardNames();
-        var name = ShardingSphereRouter.currentShard()
+        var name = ShardingSphereAdapter.currentShard()
                 .or(HintManager::getDataSourceName)
                 .or(() -> names.size() == 1 ? names.stream().findFirst() : Optional.<String>empty())
                 .orElseThrow(() -> new CheckbackException("the shard is unknown: write a row before publish, or call"
-                        + " HintManager.setDataSourceName; in a consumer, use Inbox.onShard"));
+                        + " HintManager.setDataSourceName; in a consumer, set the attribute shard"));
         if (!names.contains(name)) {
             throw new CheckbackException("ShardingSphere has no data source " + name + ": use one of " + names);
         }

@@ -1,4 +1,4 @@
-package io.checkback.spring;
+package io.checkback.spring.shardingsphere;
 
 import java.util.Collection;
 import org.apache.shardingsphere.infra.config.props.ConfigurationProperties;

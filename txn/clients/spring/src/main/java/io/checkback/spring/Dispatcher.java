@@ -1,0 +1,253 @@
+package io.checkback.spring;
+
+import io.checkback.spring.DeliveryObserver.Outcome;
+import io.checkback.spring.InboxDatabase.Commit;
+import java.nio.ByteBuffer;
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.Deque;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.function.BooleanSupplier;
+import java.util.function.Consumer;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+
+/** Divides received messages into transactions, and decides what follows a failure. Knows no broker and no SQL. */
+final class Dispatcher {
+    private static final Log LOG = LogFactory.getLog(Dispatcher.class);
+    /** Without a growing delay, the backlog of a shard that is down would keep all workers busy. */
+    private static final Duration MAX_RETURN_DELAY = Duration.ofMinutes(1);
+    private static final int MAX_SUSPECTS = 1024;
+
+    /** A received message, and what has become of it. */
+    static final class Delivery {
+        final ReceivedMessage message;
+        final int queue;
+        Outcome outcome = Outcome.POSTPONED;
+        RuntimeException failure;
+        Duration duration = Duration.ZERO;
+        Duration returnDelay = Duration.ofSeconds(1);
+        /** Null if the message cannot be handled. */
+        private InboxDatabase database;
+        private InboxRow row;
+        private boolean hasStarted;
+        private boolean isWithdrawn;
+
+        Delivery(ReceivedMessage message, int queue) {
+            this.message = message;
+            this.queue = queue;
+        }
+
+        /** Returns true unless the message's turn has come. The dispatcher then leaves it out. */
+        synchronized boolean withdraw() {
+            isWithdrawn = !hasStarted;
+            return isWithdrawn;
+        }
+
+        private synchronized boolean start() {
+            hasStarted = !isWithdrawn;
+            return hasStarted;
+        }
+    }
+
+    private final ConsumerOptions options;
+    private final Inbox inbox;
+    private final Consumer<List<ReceivedMessage>> handler;
+    private final TracePropagation tracing;
+    /** The ids of the messages that have failed once, and are being tried again. */
+    private final Deque<String> suspects = new ArrayDeque<>();
+
+    Dispatcher(ConsumerOptions options, Inbox inbox, Consumer<List<ReceivedMessage>> handler, TracePropagation tracing) {
+        this.options = options;
+        this.inbox = inbox;
+        this.handler = handler;
+        this.tracing = tracing;
+    }
+
+    /** With shards it is always true, because only the messages name them. */
+    boolean hasDatabase() {
+        // This gives each shard that is down its checks.
+        inbox.knownDatabases().forEach(Dispatcher::isAvailable);
+        return inbox.onlyDatabase() == null || isAvailable(inbox.onlyDatabase());
+    }
+
+    Duration outageDuration() {
+        return inbox.onlyDatabase() == null ? Duration.ZERO : inbox.onlyDatabase().outage.duration();
+    }
+
+    /** Sets the outcome of each delivery. */
+    void deliver(List<Delivery> deliveries, BooleanSupplier isStopping) {
+        var round = new Round(partition(deliveries));
+        while (!round.batches.isEmpty()) {
+            var batch = round.batches.pop().stream().filter(round::start).toList();
+            if (!batch.isEmpty() && !isStopping.getAsBoolean()) {
+                round.commit(batch);
+            }
+            if (!round.unconfirmed.isEmpty()) {
+                var database = round.unconfirmed.keySet().iterator().next().database;
+                // If a failover has lost an ordered message's commit, its successor must not commit first.
+                if (options.ordered() || round.batches.isEmpty() || round.batches.peek().get(0).database != database) {
+                    round.confirm(database);
+                }
+            }
+        }
+    }
+
+    private Deque<List<Delivery>> partition(List<Delivery> deliveries) {
+        for (var delivery : deliveries) {
+            try {
+                options.requireSubscribed(delivery.message.tag());
+                delivery.row = inbox.rowOf(options.group(), delivery.message);
+                delivery.database = inbox.databaseOf(delivery.message);
+            } catch (RuntimeException failure) {
+                delivery.failure = failure;
+            }
+        }
+        var sorted = new ArrayList<>(deliveries);
+        if (!options.ordered()) {
+            sorted.sort(Comparator.comparingInt(it -> System.identityHashCode(it.database)));
+        }
+        var batches = new ArrayDeque<List<Delivery>>();
+        for (var delivery : sorted) {
+            var last = batches.peekLast();
+            if (last == null || delivery.database == null || last.get(0).database != delivery.database
+                    || last.size() == options.batchSize()) {
+                batches.add(new ArrayList<>());
+            }
+            batches.getLast().add(delivery);
+        }
+        return batches;
+    }
+
+    private static boolean isAvailable(InboxDatabase database) {
+        return !database.outage.lasts(() -> database.supervise(database::check));
+    }
+
+    private synchronized boolean isSecondFailure(String id) {
+        if (suspects.remove(id)) {
+            return true;
+        }
+        suspects.add(id);
+        if (suspects.size() > MAX_SUSPECTS) {
+            suspects.pop();
+        }
+        return false;
+    }
+
+    /** The state of one call of {@link #deliver}. The unconfirmed commits are all in one database. */
+    private final class Round {
+        final Deque<List<Delivery>> batches;
+        final Map<Delivery, Commit> unconfirmed = new LinkedHashMap<>();
+        final Set<Integer> stoppedQueues = new HashSet<>();
+
+        Round(Deque<List<Delivery>> batches) {
+            this.batches = batches;
+        }
+
+        boolean start(Delivery delivery) {
+            if (stoppedQueues.contains(delivery.queue) || !delivery.start()) {
+                stop(delivery, Outcome.POSTPONED);
+                return false;
+            }
+            return true;
+        }
+
+        void commit(List<Delivery> batch) {
+            var first = batch.get(0);
+            if (first.database == null) {
+                stop(first, Outcome.FAILED);
+                return;
+            }
+            if (!isAvailable(first.database)) {
+                postpone(batch);
+                return;
+            }
+            var rows = batch.stream().map(it -> it.row).toList();
+            Runnable effect = () -> handler.accept(batch.stream().map(it -> it.message.copyForHandler()).toList());
+            long beganNanos = System.nanoTime();
+            try {
+                var commit = first.database.supervise(call -> tracing.runInContext(
+                        first.message, () -> first.database.commit(call, inbox.definition(), rows, effect)));
+                batch.forEach(it -> unconfirmed.put(it, commit));
+            } catch (DatabaseUnavailableException outage) {
+                if (outage.isRowLocked) {
+                    postpone(batch);
+                } else {
+                    beginOutage(batch, outage);
+                }
+            } catch (RuntimeException failure) {
+                retryOrFail(batch, failure);
+            }
+            batch.forEach(it -> it.duration = Duration.ofNanos(System.nanoTime() - beganNanos));
+        }
+
+        void confirm(InboxDatabase database) {
+            var commits = new LinkedHashMap<>(unconfirmed);
+            unconfirmed.clear();
+            var rows = commits.keySet().stream().map(it -> it.row).toList();
+            Set<ByteBuffer> keys;
+            try {
+                keys = database.supervise(call -> database.confirm(call, rows, commits.values()));
+            } catch (RuntimeException outage) {
+                beginOutage(List.copyOf(commits.keySet()), outage);
+                return;
+            }
+            var missing = new ArrayList<Delivery>();
+            commits.forEach((delivery, commit) -> {
+                if (keys.contains(ByteBuffer.wrap(delivery.row.rowKey()))) {
+                    delivery.outcome = commit.isNew() ? Outcome.HANDLED : Outcome.DUPLICATE;
+                } else {
+                    missing.add(delivery);
+                }
+            });
+            if (!missing.isEmpty()) {
+                retryOrFail(missing, new CheckbackException(Inbox.NOT_COMMITTED));
+            }
+        }
+
+        private void retryOrFail(List<Delivery> batch, RuntimeException failure) {
+            var first = batch.get(0);
+            if (batch.size() == 1) {
+                if (isSecondFailure(first.message.id())) {
+                    first.failure = failure;
+                    stop(first, Outcome.FAILED);
+                    return;
+                }
+                // The connection may have died in the handler or the commit. Only another try tells that from a bad message.
+                LOG.warn("message " + first.message.id() + " failed and is tried again at once: " + failure);
+            }
+            int size = Math.min((batch.size() + 1) / 2, options.batchSize());
+            for (int end = batch.size(); end > 0; end -= size) {
+                batches.push(batch.subList(Math.max(0, end - size), end));
+            }
+        }
+
+        private void beginOutage(List<Delivery> batch, RuntimeException cause) {
+            if (batch.get(0).database.outage.record()) {
+                LOG.warn("group " + options.group() + " waits for the database: " + cause.getMessage(), cause.getCause());
+            }
+            postpone(batch);
+        }
+
+        private void postpone(List<Delivery> batch) {
+            for (var delivery : batch) {
+                delivery.returnDelay = delivery.database.outage.pause(MAX_RETURN_DELAY);
+                stop(delivery, Outcome.POSTPONED);
+            }
+        }
+
+        /** Ends a delivery without its effect. In an ordered consumer, the later messages of its queue wait. */
+        private void stop(Delivery delivery, Outcome outcome) {
+            delivery.outcome = outcome;
+            if (options.ordered()) {
+                stoppedQueues.add(delivery.queue);
+            }
+        }
+    }
+}

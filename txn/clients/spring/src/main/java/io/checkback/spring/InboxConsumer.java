@@ -1,0 +1,236 @@
+package io.checkback.spring;
+
+import io.checkback.spring.BrokerClient.Lease;
+import io.checkback.spring.DeliveryObserver.Outcome;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CountDownLatch;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+import org.springframework.util.Assert;
+
+/** Receives, renews and acknowledges the messages of one topic. A new group starts at the oldest message. */
+public final class InboxConsumer implements AutoCloseable {
+    private static final Log LOG = LogFactory.getLog(InboxConsumer.class);
+    /** A worker receives as many messages as it has lately handled in this time, so slow handlers share a backlog. */
+    private static final Duration RECEIVE_TARGET = Duration.ofMillis(100);
+    /** A message that has waited this long behind a slow handler returns to the broker, where another worker may be free. */
+    private static final Duration MAX_QUEUE_TIME = Duration.ofSeconds(1);
+    /** The pause after a failure of the broker or of an ordered message. */
+    private static final Duration BACKOFF = Duration.ofSeconds(1);
+    private static final Duration HEARTBEAT_INTERVAL = Duration.ofSeconds(10);
+    private static final Duration UNHEALTHY_AFTER = Duration.ofSeconds(3);
+    private static final Duration SHUTDOWN_TIMEOUT = Duration.ofSeconds(10);
+
+    final ConsumerOptions options;
+    private final InboxConsumerFactory factory;
+    private final Dispatcher dispatcher;
+    private final Duration invisibleTime;
+    private final BrokerClient broker;
+    private final Set<Lease> unsettled = ConcurrentHashMap.newKeySet();
+    private final CountDownLatch stopping = new CountDownLatch(1);
+    private final CountDownLatch workers;
+    private volatile Runnable stopHeartbeats;
+    private volatile boolean hasJoined;
+    /** Null while the broker responds. */
+    private volatile String brokerProblem;
+
+    InboxConsumer(InboxConsumerFactory factory, ConsumerOptions options, Dispatcher dispatcher) {
+        this.factory = factory;
+        this.options = options;
+        this.dispatcher = dispatcher;
+        this.invisibleTime = factory.properties.invisibleTime();
+        this.broker = new BrokerClient(factory.properties, options);
+        this.workers = new CountDownLatch(options.concurrency());
+    }
+
+    /** Throws if the broker rejects the consumer. If the broker is unreachable, the consumer connects later. */
+    public void start() {
+        Assert.state(stopHeartbeats == null && !isStopping(), "a consumer starts only once: create a new one");
+        for (var other : factory.running) {
+            // At each start and stop, one of them would run alone for a moment, and skip the other's messages.
+            boolean sharesPosition = other.options.group().equals(options.group()) && other.options.topic().equals(options.topic());
+            Assert.state(!sharesPosition || other.options.tagSet().equals(options.tagSet()), "another consumer of group "
+                    + options.group() + " has different tags: use one consumer for all tags, or different groups");
+        }
+        try {
+            join();
+        } catch (BrokerClient.UnreachableException outage) {
+            reportBroker(outage);
+        } catch (RuntimeException rejection) {
+            broker.close();
+            throw new CheckbackException("cannot start group " + options.group() + ": " + rejection.getMessage(), rejection);
+        }
+        factory.running.add(this);
+        stopHeartbeats = Background.repeat(HEARTBEAT_INTERVAL, () -> attempt("send a heartbeat", broker::heartbeat));
+        for (int number = 0; number < options.concurrency(); number++) {
+            // These threads keep an application without a web server alive.
+            var thread = new Thread(this::work, "checkback-" + options.group() + "-" + number);
+            thread.setDaemon(false);
+            thread.start();
+        }
+    }
+
+    /** Stops receiving, and waits up to ten seconds for running handlers. Unfinished messages use no attempt. */
+    @Override
+    public void close() {
+        stopping.countDown();
+        if (factory.running.remove(this)) {
+            if (!Background.endsWithin(workers, SHUTDOWN_TIMEOUT)) {
+                LOG.warn("group " + options.group() + " did not stop in time: unacknowledged messages will come again");
+                var unfinished = List.copyOf(unsettled);
+                unsettled.clear();
+                Background.forEach(unfinished, lease -> hide(lease, BACKOFF, true));
+            }
+            stopHeartbeats.run();
+            attempt("leave", broker::leave);
+            broker.close();
+        }
+    }
+
+    Optional<String> problem() {
+        boolean lacksDatabase = dispatcher.outageDuration().compareTo(UNHEALTHY_AFTER) > 0;
+        return Optional.ofNullable(lacksDatabase ? "waits for the database" : brokerProblem);
+    }
+
+    private boolean isStopping() {
+        return stopping.getCount() == 0;
+    }
+
+    private void join() {
+        broker.queryRoute();
+        broker.heartbeat();
+        hasJoined = true;
+    }
+
+    private void work() {
+        int count = 1;
+        while (!isStopping()) {
+            try {
+                // Another consumer of the group may still reach the database.
+                if (!dispatcher.hasDatabase()) {
+                    Background.endsWithin(stopping, RECEIVE_TARGET);
+                    continue;
+                }
+                if (!hasJoined) {
+                    join();
+                }
+                var leases = broker.receive(options.batchSize() > 1 ? options.batchSize() : count);
+                brokerProblem = null;
+                if (!leases.isEmpty()) {
+                    long beganNanos = System.nanoTime();
+                    deliver(leases);
+                    long fitting = leases.size() * RECEIVE_TARGET.toNanos() / Math.max(System.nanoTime() - beganNanos, 1);
+                    count = (int) Math.max(1, Math.min(fitting, Math.min(2 * leases.size(), ConsumerOptions.MAX_BATCH_SIZE)));
+                }
+            } catch (RuntimeException | Error failure) {
+                reportBroker(failure);
+                Background.endsWithin(stopping, BACKOFF);
+            }
+        }
+        workers.countDown();
+    }
+
+    private void reportBroker(Throwable failure) {
+        if (brokerProblem == null) {
+            LOG.warn("group " + options.group() + " cannot receive messages of " + options.topic() + ": " + failure);
+        }
+        brokerProblem = "waits for the broker at " + factory.properties.broker();
+    }
+
+    private void deliver(List<Lease> leases) {
+        // A message that has come again may be one that kills the process. It runs alone while the others of its kind are
+        // suspended, so that they do not become dead letters with it.
+        boolean isolates = !options.ordered() && leases.size() > 1;
+        var repeated = leases.stream().filter(it -> isolates && it.delivery.message.attempt() > 1).toList();
+        var fresh = leases.stream().filter(it -> !repeated.contains(it)).toList();
+        unsettled.addAll(leases);
+        var stopRenewals = Background.repeat(invisibleTime.dividedBy(3), () -> Background.forEach(leases, this::renew));
+        var stopWithdrawals = Background.repeat(MAX_QUEUE_TIME, () -> Background.forEach(leases.subList(1, leases.size()), this::withdraw));
+        try {
+            Background.forEach(repeated, lease -> renew(lease, true));
+            handleAndSettle(fresh);
+            for (var lease : repeated) {
+                renew(lease, false);
+                handleAndSettle(List.of(lease));
+            }
+        } finally {
+            stopRenewals.run();
+            stopWithdrawals.run();
+            leases.forEach(unsettled::remove);
+        }
+    }
+
+    private void handleAndSettle(List<Lease> leases) {
+        dispatcher.deliver(leases.stream().map(it -> it.delivery).toList(), this::isStopping);
+        var done = new ArrayList<Lease>();
+        var returned = new ArrayList<Lease>();
+        for (var lease : leases) {
+            synchronized (lease) {
+                if (!unsettled.remove(lease)) {
+                    continue;
+                }
+            }
+            var delivery = lease.delivery;
+            for (var observer : factory.observers) {
+                attempt("call an observer",
+                        () -> observer.afterDelivery(options.group(), delivery.message, delivery.outcome, delivery.duration));
+            }
+            (delivery.outcome == Outcome.HANDLED || delivery.outcome == Outcome.DUPLICATE ? done : returned).add(lease);
+        }
+        if (!done.isEmpty()) {
+            attempt("acknowledge messages", () -> broker.acknowledge(done));
+        }
+        Background.forEach(returned, this::giveBack);
+    }
+
+    private void giveBack(Lease lease) {
+        var delivery = lease.delivery;
+        if (delivery.outcome == Outcome.POSTPONED) {
+            hide(lease, delivery.returnDelay, true);
+            return;
+        }
+        LOG.error("message " + delivery.message.id() + " of " + options.topic() + " (queue " + delivery.queue + ", offset "
+                + lease.offset + ", attempt " + delivery.message.attempt() + ") was not handled by group " + options.group(),
+                delivery.failure);
+        hide(lease, options.ordered() ? BACKOFF : invisibleTime, options.ordered());
+    }
+
+    private void withdraw(Lease lease) {
+        synchronized (lease) {
+            if (lease.delivery.withdraw() && unsettled.remove(lease)) {
+                hide(lease, BACKOFF, true);
+            }
+        }
+    }
+
+    private void renew(Lease lease) {
+        synchronized (lease) {
+            renew(lease, lease.isSuspended);
+        }
+    }
+
+    private void renew(Lease lease, boolean suspend) {
+        synchronized (lease) {
+            if (unsettled.contains(lease)) {
+                hide(lease, invisibleTime, suspend);
+            }
+        }
+    }
+
+    private void hide(Lease lease, Duration duration, boolean suspend) {
+        attempt("change an invisible time", () -> broker.hide(lease, duration, suspend));
+    }
+
+    private void attempt(String action, Runnable call) {
+        try {
+            call.run();
+        } catch (RuntimeException failure) {
+            LOG.warn("group " + options.group() + " cannot " + action + ": " + failure);
+        }
+    }
+}

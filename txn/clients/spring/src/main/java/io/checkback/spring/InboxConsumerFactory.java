@@ -1,0 +1,36 @@
+package io.checkback.spring;
+
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Consumer;
+
+/** Creates consumers with the configured address, credentials and TLS. The caller starts and closes them. */
+public class InboxConsumerFactory {
+    final CheckbackProperties properties;
+    final TracePropagation tracing;
+    final List<DeliveryObserver> observers;
+    final Set<InboxConsumer> running = ConcurrentHashMap.newKeySet();
+
+    public InboxConsumerFactory(CheckbackProperties properties, TracePropagation tracing, List<DeliveryObserver> observers) {
+        this.properties = properties;
+        this.tracing = tracing;
+        this.observers = List.copyOf(observers);
+    }
+
+    /** The handler runs in the inbox's transaction, as an {@link InboxListener} does. Its list has up to {@code batchSize} messages. */
+    public InboxConsumer create(ConsumerOptions options, Inbox inbox, Consumer<List<ReceivedMessage>> handler) {
+        return new InboxConsumer(this, options, new Dispatcher(options, inbox, handler, tracing));
+    }
+
+    /** Returns the details of the health indicator. They are empty if the service is healthy. */
+    Map<String, String> problems() {
+        var problems = new TreeMap<String, String>();
+        for (var consumer : running) {
+            consumer.problem().ifPresent(it -> problems.put(consumer.options.group() + " " + consumer.options.topic(), it));
+        }
+        return problems;
+    }
+}

@@ -1,0 +1,326 @@
+package io.checkback.spring;
+
+import java.nio.ByteBuffer;
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.Collections;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+import org.springframework.core.NestedExceptionUtils;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.BadSqlGrammarException;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.core.RowMapper;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.util.Assert;
+
+/** The inbox's algorithm in one database or shard: check, commit and confirm, as docs/reference/sql-contract.md describes them. */
+final class InboxDatabase {
+    private static final Log LOG = LogFactory.getLog(InboxDatabase.class);
+    private static final Duration DEFAULT_TIMEOUT = Duration.ofMinutes(1);
+    private static final long CHECK_INTERVAL_NANOS = TimeUnit.SECONDS.toNanos(10);
+    /** The time in which a connected standby must catch up. */
+    private static final long STANDBY_TIMEOUT_NANOS = TimeUnit.SECONDS.toNanos(5);
+    /** Cleanup cannot have deleted the row of a message that is younger than this, so the horizon is not queried. */
+    private static final long RECENT_MS = 3_600_000;
+    private static final int MAX_CONFLICT_RETRIES = 20;
+    private static final String ENDED_EARLY =
+            "the transaction has ended early (a handler must not commit, roll back or swallow an SQL error)";
+    private static final String NO_STANDBY = "no synchronous standby has confirmed the commit: start the standby,"
+            + " and on PostgreSQL grant pg_read_all_stats to this role";
+
+    /** A commit that is not yet confirmed. The epoch is that of the server before it, or null without synchronous standbys. */
+    record Commit(boolean isNew, Long epoch) {}
+
+    private record ServerStatus(Long epoch, long written, long replicated, long readAtNanos) {}
+
+    /** Rejects a batch before its handler, because of its messages. */
+    private static final class RejectedBatchException extends CheckbackException {
+        private static final long serialVersionUID = 1;
+
+        RejectedBatchException(String message) {
+            super(message);
+        }
+    }
+
+    final Outage outage = new Outage();
+    private final Database database;
+    /** Runs its argument with the routing key of this shard. */
+    private final Consumer<Runnable> route;
+    /** Null after a failure. */
+    private volatile ServerStatus checked;
+
+    InboxDatabase(Database database, Consumer<Runnable> route) {
+        this.database = database;
+        this.route = route;
+    }
+
+    /** Calls one of the other methods, and waits for it only until it has expired. */
+    <T> T supervise(Function<InboxCall, T> work) {
+        var call = new InboxCall();
+        return call.supervise(() -> work.apply(call), () -> {
+            checked = null;
+            route.accept(() -> {
+                // A handler that never returns must not keep its place in the pool.
+                call.abortConnection(database::evict);
+                if (!call.hasRunHandler && !call.isInserting) {
+                    database.discardIdleConnections();
+                }
+            });
+        });
+    }
+
+    /** Fails unless a commit would be durable, on a primary, and confirmed by its standbys. Returns the server's epoch. */
+    Long check(InboxCall call) {
+        var status = transact(call, TransactionDefinition.withDefaults(), jdbc -> {
+            // This matches no row, but needs the table and a writable server.
+            execute(jdbc, "retain", List.of(Map.of("row_key", new byte[0], "born_ms", 0L)));
+            if (query(jdbc, "durable", List.of(), (row, index) -> true).isEmpty()) {
+                throw new DatabaseUnavailableException(
+                        "the database could lose commits in a power cut: see docs/reference/guarantees.md", null);
+            }
+            return readStatus(jdbc);
+        });
+        checked = status;
+        return status.epoch();
+    }
+
+    /** Inserts the rows and runs the handler in one transaction. Nothing may be acknowledged before {@link #confirm}. */
+    Commit commit(InboxCall call, TransactionDefinition definition, List<InboxRow> rows, Runnable handler) {
+        var status = checked;
+        boolean isRecent = status != null && System.nanoTime() - status.readAtNanos() < CHECK_INTERVAL_NANOS;
+        Long epoch = isRecent ? status.epoch() : check(call);
+        var timeout = definition.getTimeout() > 0 ? Duration.ofSeconds(definition.getTimeout()) : DEFAULT_TIMEOUT;
+        for (int retries = 0; ; retries++) {
+            try {
+                return new Commit(transact(call, definition, jdbc -> insertAndHandle(call, jdbc, rows, handler, timeout)), epoch);
+            } catch (RuntimeException failure) {
+                if (!SqlErrors.isConflict(failure) || retries == MAX_CONFLICT_RETRIES) {
+                    throw failure;
+                }
+            }
+            // A conflict is no fault of the message. Random pauses separate the rivals.
+            pause(ThreadLocalRandom.current().nextLong(Math.min(5L << retries, 500)));
+        }
+    }
+
+    /** Returns the keys of those rows that no failover can lose. A commit may report success after a rollback. */
+    Set<ByteBuffer> confirm(InboxCall call, List<InboxRow> rows, Collection<Commit> commits) {
+        return transact(call, TransactionDefinition.withDefaults(), jdbc -> {
+            var keys = query(jdbc, "select", parametersOf(rows), (row, index) -> ByteBuffer.wrap(row.getBytes(1)));
+            var first = readStatus(jdbc);
+            var status = first;
+            for (long pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, 200)) {
+                var epoch = status.epoch();
+                if (!commits.stream().allMatch(commit -> Objects.equals(commit.epoch(), epoch))) {
+                    throw new DatabaseUnavailableException("the primary or its standbys have changed since the commit", null);
+                }
+                if (status.replicated() >= first.written()) {
+                    return Set.copyOf(keys);
+                }
+                if (System.nanoTime() - first.readAtNanos() > STANDBY_TIMEOUT_NANOS) {
+                    throw new DatabaseUnavailableException(NO_STANDBY, null);
+                }
+                pause(pauseMs);
+                status = readStatus(jdbc);
+            }
+        });
+    }
+
+    /** Returns false for a duplicate. */
+    private boolean insertAndHandle(InboxCall call, JdbcTemplate jdbc, List<InboxRow> rows, Runnable handler, Duration timeout) {
+        if (database.dialect() == Dialect.MYSQL) {
+            runAfterEnd(jdbc.execute((Connection it) -> it), Dialect.MYSQL.statement("end", 0).text());
+        }
+        execute(jdbc, "begin", List.of(Map.of("timeout_ms", timeout.toMillis())));
+        var parameters = parametersOf(rows);
+        call.isInserting = true;
+        int inserted = execute(jdbc, "insert", parameters);
+        call.isInserting = false;
+        if (inserted < rows.size()) {
+            if (rows.size() > 1) {
+                // No portable statement says which rows an insert has skipped, so the caller splits the batch.
+                throw new RejectedBatchException("the batch has a duplicate");
+            }
+            execute(jdbc, "retain", parameters);
+            return false;
+        }
+        requireRemembered(jdbc, Collections.min(rows, Comparator.comparingLong(InboxRow::bornMs)));
+        if (database.dialect() == Dialect.POSTGRESQL) {
+            execute(jdbc, "guard", List.of());
+        }
+        call.extend(timeout);
+        call.hasRunHandler = true;
+        long beganNanos = System.nanoTime();
+        handler.run();
+        if (System.nanoTime() - beganNanos > timeout.toNanos()) {
+            throw new CheckbackException("the handler has exceeded its timeout of " + timeout.toSeconds() + " s");
+        }
+        try {
+            if (execute(jdbc, "release", parameters) != rows.size() && database.dialect() != Dialect.POSTGRESQL) {
+                throw new CheckbackException(ENDED_EARLY);
+            }
+        } catch (DataAccessException cause) {
+            throw new CheckbackException(ENDED_EARLY, cause);
+        }
+        return true;
+    }
+
+    /** Call it after the insert. Cleanup raises the horizon before it deletes, so the check then misses no deletion. */
+    private void requireRemembered(JdbcTemplate jdbc, InboxRow oldest) {
+        if (System.currentTimeMillis() - oldest.bornMs() < RECENT_MS) {
+            return;
+        }
+        for (long horizonMs : query(jdbc, "horizon", parametersOf(List.of(oldest)), (row, index) -> row.getLong(1))) {
+            throw new RejectedBatchException("the message is older than the inbox's horizon (born_ms " + oldest.bornMs()
+                    + ", horizon_ms " + horizonMs + "), so it may have had its effect: to handle it anyway,"
+                    + " set allow_until_ms in checkback_inbox_horizon for subscription_id " + oldest.subscriptionId());
+        }
+    }
+
+    /** Fails unless the server is a primary whose synchronous standbys are connected. */
+    private ServerStatus readStatus(JdbcTemplate jdbc) {
+        long nowNanos = System.nanoTime();
+        var found = query(jdbc, "status", List.of(), (row, index) -> {
+            if (row.getLong("is_primary") != 1) {
+                throw new DatabaseUnavailableException("the server is read-only", null);
+            }
+            if (row.getObject("replicated") == null) {
+                throw new DatabaseUnavailableException(NO_STANDBY, null);
+            }
+            return new ServerStatus(row.getLong("epoch"), row.getLong("written"), row.getLong("replicated"), nowNanos);
+        });
+        return found.isEmpty() ? new ServerStatus(null, 0, 0, nowNanos) : found.get(0);
+    }
+
+    /** Throws {@link DatabaseUnavailableException} unless a message may have caused the failure. */
+    private <T> T transact(InboxCall call, TransactionDefinition definition, Function<JdbcTemplate, T> work) {
+        call.extend(Duration.ZERO);
+        call.hasRunHandler = false;
+        var result = new AtomicReference<T>();
+        // Spring throws another exception if the rollback fails, too.
+        var workFailure = new AtomicReference<RuntimeException>();
+        route.accept(() -> {
+            try {
+                result.set(new TransactionTemplate(database.transactions(), definition).execute(status -> {
+                    try {
+                        return work.apply(join(call));
+                    } catch (RuntimeException failure) {
+                        workFailure.set(failure);
+                        discardIfWrongServer(call, failure);
+                        throw failure;
+                    }
+                }));
+            } catch (RuntimeException thrown) {
+                checked = null;
+                var failure = Objects.requireNonNullElse(workFailure.get(), thrown);
+                if (call.hasRunHandler && failure instanceof DatabaseUnavailableException) {
+                    throw new CheckbackException("the handler has failed", failure);
+                }
+                throw call.hasRunHandler || failure instanceof RejectedBatchException ? failure : asOutage(failure);
+            }
+        });
+        Assert.state(result.get() != null, "the ShardRouter must run the work, and must not catch its exceptions");
+        return result.get();
+    }
+
+    private JdbcTemplate join(InboxCall call) {
+        var jdbc = database.inboxJdbc();
+        call.setConnection(jdbc.execute((Connection it) -> DataSourceUtils.getTargetConnection(it)));
+        afterCompletion(() -> call.setConnection(null));
+        return jdbc;
+    }
+
+    /** After a switchover, only a new connection reaches the new primary. */
+    private void discardIfWrongServer(InboxCall call, RuntimeException failure) {
+        if (!call.hasRunHandler && (failure instanceof DatabaseUnavailableException || SqlErrors.isReadOnly(failure))) {
+            call.abortConnection(connection -> {});
+            database.discardIdleConnections();
+        }
+    }
+
+    private static DatabaseUnavailableException asOutage(RuntimeException failure) {
+        if (failure instanceof DatabaseUnavailableException known) {
+            return known;
+        }
+        var message = failure instanceof BadSqlGrammarException
+                ? "checkback_inbox is missing or not writable: " + Database.MIGRATION_ADVICE
+                : "the inbox cannot use its database: " + NestedExceptionUtils.getMostSpecificCause(failure);
+        return new DatabaseUnavailableException(message, failure);
+    }
+
+    private static void runAfterEnd(Connection connection, String sql) {
+        afterCompletion(() -> {
+            try (var statement = connection.createStatement()) {
+                statement.execute(sql);
+            } catch (SQLException lost) {
+                LOG.debug("the session's timeout was not restored", lost);
+            }
+        });
+    }
+
+    /** Spring releases a transaction's connection only after this callback. */
+    private static void afterCompletion(Runnable action) {
+        TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+            @Override
+            public void afterCompletion(int status) {
+                action.run();
+            }
+        });
+    }
+
+    /** Returns the number of changed rows. */
+    private int execute(JdbcTemplate jdbc, String name, List<Map<String, Object>> rows) {
+        var sql = database.dialect().statement(name, rows.size());
+        return jdbc.execute(sql.text(), (PreparedStatement statement) -> {
+            bind(statement, sql, rows);
+            statement.execute();
+            return statement.getUpdateCount();
+        });
+    }
+
+    private <T> List<T> query(JdbcTemplate jdbc, String name, List<Map<String, Object>> rows, RowMapper<T> mapper) {
+        var sql = database.dialect().statement(name, rows.size());
+        return jdbc.query(sql.text(), statement -> bind(statement, sql, rows), mapper);
+    }
+
+    private static void bind(PreparedStatement statement, Dialect.Sql sql, List<Map<String, Object>> rows) throws SQLException {
+        int index = 0;
+        for (var row : rows) {
+            for (var name : sql.parameters()) {
+                if (row.get(name) instanceof Long number) {
+                    statement.setLong(++index, number);
+                } else {
+                    statement.setBytes(++index, (byte[]) row.get(name));
+                }
+            }
+        }
+    }
+
+    private static List<Map<String, Object>> parametersOf(List<InboxRow> rows) {
+        long nowMs = System.currentTimeMillis();
+        return rows.stream().map(row -> row.parameters(nowMs)).toList();
+    }
+
+    private static void pause(long durationMs) {
+        LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(durationMs));
+    }
+}

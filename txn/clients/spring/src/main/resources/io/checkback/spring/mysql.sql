@@ -1,0 +1,1 @@
+../../../../../../../../txn-sdk/statements/mysql.sql
