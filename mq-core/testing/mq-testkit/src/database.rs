@@ -152,6 +152,45 @@ impl DatabaseServer {
         })
     }
 
+    /// Starts two MySQL servers that are both primaries of one replication group. This crate has no database driver, so `execute`
+    /// runs statements at a URL, and returns whether they succeeded.
+    pub async fn start_group_replication(execute: impl AsyncFn(String, String) -> bool) -> Result<[Self; 2]> {
+        let start = |id| {
+            let settings = [
+                ("server-id", id),
+                ("gtid-mode", "ON"),
+                ("enforce-gtid-consistency", "ON"),
+                ("report-host", "127.0.0.1"),
+                ("plugin-load-add", "group_replication.so"),
+                ("group-replication-group-name", "00000000-0000-0000-0000-000000000001"),
+                ("group-replication-start-on-boot", "OFF"),
+                ("group-replication-single-primary-mode", "OFF"),
+                // The other stack would listen on all addresses.
+                ("group-replication-communication-stack", "MYSQL"),
+                // The long timeout keeps the members together on a busy machine.
+                ("group-replication-member-expel-timeout", "180"),
+            ];
+            Self::start_with_tcp(DatabaseKind::MySql, &settings)
+        };
+        let members = [start("1")?, start("2")?];
+        let seed = members[0].tcp().port;
+        for member in &members {
+            let port = member.tcp().port;
+            let join = format!(
+                "SET GLOBAL group_replication_local_address = '127.0.0.1:{port}',
+                    GLOBAL group_replication_group_seeds = '127.0.0.1:{seed}', GLOBAL group_replication_bootstrap_group = {};
+                START GROUP_REPLICATION USER = 'root'",
+                port == seed
+            );
+            if !execute(member.url(None), join).await {
+                bail!("the member at port {port} has not joined its group");
+            }
+            let write = async || execute(member.url(None), "DROP DATABASE IF EXISTS no_such_database".to_owned()).await;
+            mq_test_support::eventually("the member is a primary", write).await;
+        }
+        Ok(members)
+    }
+
     /// Starts a Galera cluster of two MariaDB nodes. They cannot be resumed after a stop.
     pub fn start_galera() -> Result<[Self; 2]> {
         let scripts = TempDir::with_prefix("checkback-galera-")?;

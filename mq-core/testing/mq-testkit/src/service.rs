@@ -101,7 +101,6 @@ impl ServiceProcess {
     pub async fn start(mut command: Command) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let log = |name: &str| File::create(directory.path().join(name)).unwrap();
-        // The official Java client writes below the home directory.
         command.env("HOME", directory.path()).current_dir(directory.path());
         let child = command.stdin(Stdio::piped()).stdout(log("stdout")).stderr(log("stderr")).spawn();
         let child = child.unwrap_or_else(|error| panic!("{command:?}: {error}; `make contract-services` builds it"));
@@ -148,6 +147,11 @@ impl ServiceProcess {
             responses.find(|response| !matches!(response.as_str(), "handled" | "duplicate")).cloned()
         })
         .await
+    }
+
+    #[must_use]
+    pub fn process_id(&self) -> u32 {
+        self.child.id()
     }
 
     /// Kills it with SIGKILL and waits for its end.

@@ -37,39 +37,12 @@ async fn connect(server: &DatabaseServer, database: Option<&str>) -> ScratchData
     ScratchDatabase::at(DatabaseEngine::MariaDb, server.url(database)).await
 }
 
-/// Starts two MySQL servers that are both primaries of one replication group.
 async fn start_group_replication() -> [DatabaseServer; 2] {
-    let members = ["1", "2"].map(|id| {
-        let settings = [
-            ("server-id", id),
-            ("gtid-mode", "ON"),
-            ("enforce-gtid-consistency", "ON"),
-            ("report-host", "127.0.0.1"),
-            ("plugin-load-add", "group_replication.so"),
-            ("group-replication-group-name", "00000000-0000-0000-0000-000000000001"),
-            ("group-replication-start-on-boot", "OFF"),
-            ("group-replication-single-primary-mode", "OFF"),
-            // The other stack would listen on all addresses.
-            ("group-replication-communication-stack", "MYSQL"),
-            // The long timeout keeps the members together on a busy machine.
-            ("group-replication-member-expel-timeout", "180"),
-        ];
-        DatabaseServer::start_with_tcp(DatabaseKind::MySql, &settings).unwrap()
-    });
-    let seed = members[0].tcp().port;
-    for member in &members {
-        let port = member.tcp().port;
-        let join = format!(
-            "SET GLOBAL group_replication_local_address = '127.0.0.1:{port}',
-                GLOBAL group_replication_group_seeds = '127.0.0.1:{seed}', GLOBAL group_replication_bootstrap_group = {};
-            START GROUP_REPLICATION USER = 'root'",
-            port == seed
-        );
-        let admin = connect(member, None).await;
-        admin.run(join.leak()).await;
-        eventually("the member is a primary", async || admin.count("SELECT @@read_only").await == 0).await;
-    }
-    members
+    let execute = async |url: String, sql: String| {
+        let pool = MySqlPool::connect_lazy(&url).unwrap();
+        sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&pool).await.is_ok()
+    };
+    Box::pin(DatabaseServer::start_group_replication(execute)).await.unwrap()
 }
 
 async fn open_markers(pool: MySqlPool) -> MarkerStore {

@@ -8,20 +8,20 @@ use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
 use mq_testkit::database_proxy::CuttingProxy;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
 
-enum AnyPool {
+pub(super) enum AnyPool {
     Postgres(PgPool),
     MySql(MySqlPool),
 }
 
 impl AnyPool {
-    fn open(kind: DatabaseKind, url: &str) -> Self {
+    pub(super) fn open(kind: DatabaseKind, url: &str) -> Self {
         match kind {
             DatabaseKind::Postgres => Self::Postgres(PgPool::connect_lazy(url).unwrap()),
             DatabaseKind::MariaDb | DatabaseKind::MySql => Self::MySql(MySqlPool::connect_lazy(url).unwrap()),
         }
     }
 
-    async fn execute(&self, sql: &str) {
+    pub(super) async fn execute(&self, sql: &str) {
         let statement = sqlx::raw_sql(AssertSqlSafe(sql));
         let executed = match self {
             Self::Postgres(pool) => statement.execute(pool).await.map(drop),
@@ -60,12 +60,17 @@ impl ServiceDatabase {
     ) -> Self {
         AnyPool::open(kind, &url_of(None)).execute(&format!("CREATE DATABASE {name}")).await;
         let url = url_of(Some(&name));
-        let pool = AnyPool::open(kind, &url);
-        pool.execute("CREATE TABLE orders (order_key VARCHAR(100) PRIMARY KEY)").await;
+        let database = Self::open(kind, name, url).await;
+        database.execute("CREATE TABLE orders (order_key VARCHAR(100) PRIMARY KEY)").await;
         // It has no unique key, so that a repeated effect is visible.
-        pool.execute("CREATE TABLE effects (order_key VARCHAR(100) NOT NULL)").await;
+        database.execute("CREATE TABLE effects (order_key VARCHAR(100) NOT NULL)").await;
+        database
+    }
+
+    /// Uses a database that exists, for example on a replica.
+    pub(super) async fn open(kind: DatabaseKind, name: String, url: String) -> Self {
         let proxy = CuttingProxy::start(&url).await.unwrap();
-        Self { kind, name, url, proxy, pool }
+        Self { kind, name, pool: AnyPool::open(kind, &url), url, proxy }
     }
 
     /// Creates the `checkback_*` tables as a migration does, without a relay.

@@ -8,10 +8,10 @@ use mq_client::Message;
 use mq_test_support::{equal, eventually};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::database_proxy::CuttingProxy;
-use mq_testkit::service::{ServiceProcess, Variant};
+use mq_testkit::service::Variant;
 
 use super::database::ServiceDatabase;
-use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
+use super::deployment::{Deployment, TOPIC};
 use super::{in_each_language, on_postgres, test_rows};
 
 in_each_language!(consumer_replaces_silent_connections: rust_on_postgres(RUST, Postgres), rust_on_mysql(RUST, MySql));
@@ -36,17 +36,11 @@ async fn assert_consumed(deployment: &Deployment, numbers: Range<usize>, databas
     database.wait_for_effects(numbers).await;
 }
 
-async fn start_consumer(deployment: &Deployment, variant: Variant, command: &str) -> ServiceProcess {
-    let mut service = deployment.driver(variant).await;
-    assert_eq!(service.run(command, CONSUMER_GROUP).await, "done");
-    service
-}
-
 async fn consumer_replaces_silent_connections(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let database = &deployment.database;
     let _relay = deployment.start_relay();
-    let mut service = start_consumer(&deployment, variant, "consume").await;
+    let mut service = deployment.consumer(variant, "consume timeout=20").await;
     assert_consumed(&deployment, 100..120, database).await;
     deployment.send(Message::new(TOPIC, "1").property("test", "stop")).await;
     assert_eq!(service.responses("1", 1).await, ["stopped"]);
@@ -58,11 +52,11 @@ async fn consumer_replaces_silent_connections(variant: Variant, kind: DatabaseKi
 }
 
 async fn slow_handler_keeps_its_connection(variant: Variant, kind: DatabaseKind) {
-    /// Longer than any library waits before it closes a silent connection.
-    const HANDLER_TIME: Duration = Duration::from_secs(25);
+    /// Longer than the time for the inbox's own statements, and than the invisible time of the drivers' messages.
+    const HANDLER_TIME: Duration = Duration::from_secs(12);
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _relay = deployment.start_relay();
-    let mut service = start_consumer(&deployment, variant, "consume concurrency=2").await;
+    let mut service = deployment.consumer(variant, "consume concurrency=2").await;
     deployment.send(Message::new(TOPIC, "1").property("test", "stop")).await;
     service.responses("1", 1).await;
     tokio::time::sleep(HANDLER_TIME).await;
@@ -80,7 +74,7 @@ async fn consumer_follows_a_switchover(variant: Variant, kind: DatabaseKind) {
         // The relay runs only to create the tables.
         deployment.relay_of(database).start().unwrap();
     }
-    let _service = start_consumer(&deployment, variant, "consume").await;
+    let _service = deployment.consumer(variant, "consume").await;
     assert_consumed(&deployment, 100..120, old).await;
 
     old.proxy.redirect(Some(&new.url)).unwrap();
@@ -97,11 +91,11 @@ async fn consumer_follows_a_switchover(variant: Variant, kind: DatabaseKind) {
 async fn member_has_queues_only_while_it_reaches_the_database(variant: Variant, kind: DatabaseKind) {
     let mut deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _relay = deployment.start_relay();
-    let _first = start_consumer(&deployment, variant, "consume ordered=true").await;
+    let _first = deployment.consumer(variant, "consume ordered=true timeout=20").await;
     assert_consumed(&deployment, 100..140, &deployment.database).await;
     let second_proxy = CuttingProxy::start(&deployment.database.url).await.unwrap();
     let first_proxy = std::mem::replace(&mut deployment.database.proxy, second_proxy);
-    let mut second = start_consumer(&deployment, variant, "consume ordered=true").await;
+    let mut second = deployment.consumer(variant, "consume ordered=true").await;
 
     first_proxy.redirect(None).unwrap();
     first_proxy.silence_open_connections();

@@ -1,5 +1,6 @@
 //! What a service needs around it: a broker with its topics, a database and relays. Also reads what the broker has.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::{ControlFlow, Range};
 
@@ -7,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use mq_admin::Admin;
 use mq_client::{ClientOptions, Filter, Message, Producer, QueueOffset, ReceivedMessage};
 use mq_protocol::body::{HalfMessageRow, SubscriptionGroupConfig, TxnListQuery};
-use mq_test_support::{TIMEOUT, eventually};
+use mq_test_support::{TIMEOUT, equal, eventually};
 use mq_testkit::cluster::create_topics;
 use mq_testkit::names::NamesCluster;
 use mq_testkit::process::MqProcess;
@@ -127,12 +128,19 @@ impl Deployment {
         ServiceProcess::start(command).await
     }
 
+    /// Starts a driver whose `command` consumes as [`CONSUMER_GROUP`].
+    pub(super) async fn consumer(&self, variant: Variant, command: &str) -> ServiceProcess {
+        let mut service = self.driver(variant).await;
+        assert_eq!(service.run(command, CONSUMER_GROUP).await, "done");
+        service
+    }
+
     /// Starts the example of the variant's language.
     pub(super) async fn example(&self, variant: Variant) -> ServiceProcess {
         ServiceProcess::start(variant.example(&self.options(), CONSUMER_GROUP)).await
     }
 
-    fn options(&self) -> ServiceOptions<'_> {
+    pub(super) fn options(&self) -> ServiceOptions<'_> {
         let Self { database, brokers, name_server, environment, .. } = self;
         ServiceOptions { database: &database.proxy.url, group: GROUP, brokers, name_servers: name_server, environment }
     }
@@ -210,6 +218,18 @@ impl Deployment {
         messages.retain(|message| message.body.starts_with(prefix.as_bytes()));
         assert!(messages.iter().all(|message| message.queue == messages[0].queue), "they are in several queues");
         messages.iter().map(|message| String::from_utf8_lossy(&message.body).into_owned()).collect()
+    }
+
+    /// Waits until the dead letters of [`CONSUMER_GROUP`] have exactly these bodies, which must be sorted.
+    pub(super) async fn wait_for_dead_letters(&self, expected: &[&str]) {
+        eventually("the dead letters are the expected ones", async || {
+            // Their topic does not exist before the first one.
+            let letters = self.admin.newest_dead_letters(CONSUMER_GROUP, 32).await.unwrap_or_default();
+            let bodies =
+                BTreeSet::from_iter(letters.iter().map(|letter| String::from_utf8_lossy(&letter.body).into_owned()));
+            equal(Vec::from_iter(bodies), expected)
+        })
+        .await;
     }
 
     pub(super) async fn open_half_messages(&self) -> Result<Vec<HalfMessageRow>> {

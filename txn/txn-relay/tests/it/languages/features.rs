@@ -36,7 +36,7 @@ impl<'a> FeatureRound<'a> {
 
     /// Runs all cases on an empty topic, and returns the rows and messages that they must leave.
     pub(super) async fn run(mut self, variant: Variant) -> Outcomes {
-        Box::pin(self.failed_message_holds_back_its_successors(variant)).await;
+        Box::pin(self.failed_message_holds_back_its_successors()).await;
         Box::pin(self.concurrency_limits_the_handlers()).await;
         Box::pin(self.handler_continues_the_trace()).await;
         self.complete("close-consumer", "closed").await;
@@ -50,7 +50,7 @@ impl<'a> FeatureRound<'a> {
         self.expected
     }
 
-    async fn failed_message_holds_back_its_successors(&mut self, variant: Variant) {
+    async fn failed_message_holds_back_its_successors(&mut self) {
         // An ordered consumer ignores the group's limit.
         let group = SubscriptionGroupConfig { group_name: "ordered".into(), retry_max_times: 0, ..Default::default() };
         self.deployment.admin.put_group(&group).await.unwrap();
@@ -60,13 +60,10 @@ impl<'a> FeatureRound<'a> {
         self.complete("consume ordered=true", "ordered").await;
         assert_eq!(self.service.responses("101", FAILURES).await, ["failed"; FAILURES]);
         assert!(self.deployment.database.effects().await.is_empty(), "a successor has overtaken the failed message");
-        // The official Java client does not report its failures.
-        if variant.language != "spring" {
-            let mut command = Command::new(mq_binary().unwrap());
-            command.args(["admin", "group", "stuck", "ordered"]).env("NAMESRV_ADDR", &self.deployment.name_server);
-            let stuck = command.output().await.unwrap();
-            assert!(stuck.status.success() && String::from_utf8_lossy(&stuck.stdout).contains(TOPIC), "{stuck:?}");
-        }
+        let mut command = Command::new(mq_binary().unwrap());
+        command.args(["admin", "group", "stuck", "ordered"]).env("NAMESRV_ADDR", &self.deployment.name_server);
+        let stuck = command.output().await.unwrap();
+        assert!(stuck.status.success() && String::from_utf8_lossy(&stuck.stdout).contains(TOPIC), "{stuck:?}");
 
         self.service.send("allow", "101");
         self.wait_for_effect("103").await;

@@ -1,4 +1,4 @@
-//! Consumers of one group and topic with different tags. Python's consumer has no tags, and Spring rejects such listeners.
+//! Consumers of one group and topic with different tags. Python's consumer has no tags.
 
 use mq_client::Message;
 use mq_protocol::body::SubscriptionGroupConfig;
@@ -10,10 +10,10 @@ use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::test_rows;
 
-test_rows!(second_consumer_of_a_process_with_other_tags_does_not_start: go(GO_SQL, Postgres));
-test_rows!(waiting_messages_reach_the_handler_of_their_tag: go(GO_SQL, Postgres));
-test_rows!(failed_messages_return_to_the_handler_of_their_tag: go(GO_SQL, Postgres));
-test_rows!(retry_with_another_tag_fails_without_its_handler: go(GO_SQL, Postgres));
+test_rows!(second_consumer_of_a_process_with_other_tags_does_not_start: go(GO_SQL, Postgres), spring(SPRING_JDBC, Postgres));
+test_rows!(waiting_messages_reach_the_handler_of_their_tag: go(GO_SQL, Postgres), spring(SPRING_JDBC, Postgres));
+test_rows!(failed_messages_return_to_the_handler_of_their_tag: go(GO_SQL, Postgres), spring(SPRING_JDBC, Postgres));
+test_rows!(retry_with_another_tag_fails_without_its_handler: go(GO_SQL, Postgres), spring(SPRING_JDBC, Postgres));
 
 async fn second_consumer_of_a_process_with_other_tags_does_not_start(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;

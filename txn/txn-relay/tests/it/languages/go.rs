@@ -98,7 +98,7 @@ async fn go_handler_that_commits_fails(variant: Variant, kind: DatabaseKind) {
 }
 
 async fn go_handler_is_rolled_back_after_its_timeout(variant: Variant, kind: DatabaseKind) {
-    let consume = "consume timeout=1s invisible=3600";
+    let consume = "consume timeout=1";
     let effects = effects_of_failed_delivery(variant, kind, consume, "overrun", "deadline exceeded").await;
     assert!(effects.is_empty(), "{effects:?}");
 }

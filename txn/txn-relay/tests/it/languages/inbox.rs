@@ -13,12 +13,16 @@ use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::{in_each_language, in_each_variant, on_postgres};
 
-/// An outage of this length outlasts the invisible time of the Go driver's messages.
+/// An outage of this length outlasts the invisible time of the drivers' messages.
 const OUTAGE: Duration = Duration::from_secs(12);
 /// The SQL contract's id of [`CONSUMER_GROUP`] and [`TOPIC`].
 const SUBSCRIPTION_ID: i64 = 7_580_027_393_337_630_446;
 
-in_each_variant!(repeated_delivery_changes_the_database_once);
+in_each_variant!(repeated_delivery_changes_the_database_once:
+    python_django_on_mysql(PYTHON_DJANGO, MySql),
+    python_django_on_mariadb(PYTHON_DJANGO, MariaDb),
+    python_pg8000(Variant { name: "sqlalchemy-pg8000", ..PYTHON_SQLALCHEMY }, Postgres),
+);
 in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it);
 on_postgres!(delay_does_not_count_as_age);
 in_each_language!(message_has_the_row_of_the_contract);
@@ -158,12 +162,7 @@ async fn only_a_bad_message_becomes_a_dead_letter_in_an_outage(variant: Variant,
         second.responses(order, 1).await;
     }
     assert_eq!(database.effects().await, orders);
-    eventually("only the bad message is a dead letter", async || {
-        let dead_letters = deployment.admin.newest_dead_letters(CONSUMER_GROUP, 32).await.unwrap_or_default();
-        let bodies: Vec<&[u8]> = dead_letters.iter().map(|message| &message.body[..]).collect();
-        equal(bodies, [bad.as_bytes()])
-    })
-    .await;
+    deployment.wait_for_dead_letters(&[&bad]).await;
 }
 
 async fn new_group_starts_at_the_oldest_message(variant: Variant, kind: DatabaseKind) {

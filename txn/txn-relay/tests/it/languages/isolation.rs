@@ -13,6 +13,9 @@ const CONSUME_SERIALIZABLE: &str = "consume isolation=serializable concurrency=8
 
 in_each_language!(serializable_handlers_lose_no_update:
     go_gorm(GO_GORM, Postgres),
+    go_bun(Variant { name: "bun", ..GO_SQL }, Postgres),
+    python_pg8000(Variant { name: "sqlalchemy-pg8000", ..PYTHON_SQLALCHEMY }, Postgres),
+    python_django_on_mysql(PYTHON_DJANGO, MySql),
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
     python_django(PYTHON_DJANGO, Postgres),
 );
@@ -30,6 +33,7 @@ async fn serializable_handlers_lose_no_update(variant: Variant, kind: DatabaseKi
 
     database.wait_for_effects(0..40).await;
     assert_eq!(database.texts("SELECT CONCAT(amount, '') FROM balance").await, ["40"]);
+    assert!(!service.output().contains("failed and is tried again"), "a conflict has counted as a failure");
 }
 
 async fn serializable_handlers_that_only_insert_run_once(variant: Variant, kind: DatabaseKind) {

@@ -9,7 +9,7 @@ use mq_testkit::service::{ServiceProcess, Variant};
 use super::crash_table::{BOTH, Outcomes, assert_settles};
 use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
-use super::{on_postgres, test_rows};
+use super::on_postgres;
 
 const POISON: &str = "poison";
 
@@ -19,9 +19,9 @@ on_postgres!(service_commits_before_any_broker_or_relay_has_run:
 );
 on_postgres!(service_starts_while_the_broker_is_down);
 on_postgres!(close_during_a_backlog_uses_no_attempt: rust(RUST, Postgres));
-// Only Python renews a message while its handler runs. Over remoting, the broker does not count deliveries.
-test_rows!(death_after_a_renewal_uses_an_attempt: python(PYTHON_PSYCOPG, Postgres));
-test_rows!(death_after_an_outage_uses_an_attempt: go(GO_PGX, Postgres), python(PYTHON_PSYCOPG, Postgres));
+// Rust consumes over remoting, where the broker does not count deliveries.
+on_postgres!(death_after_a_renewal_uses_an_attempt);
+on_postgres!(death_after_an_outage_uses_an_attempt);
 
 async fn service_commits_before_any_broker_or_relay_has_run(variant: Variant, kind: DatabaseKind) {
     const MESSAGES: [(&str, &str); 4] = [

@@ -1,4 +1,4 @@
-//! The Python consumer behind an nginx with default settings, which sends GOAWAY after 1,000 requests on a connection.
+//! A consumer behind an nginx with default settings, which sends GOAWAY after 1,000 requests on a connection.
 //! grpclib 0.4.9 then fails its open calls: `findings/grpclib-graceful-goaway-fails-open-calls.sh`.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,10 +13,10 @@ use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment};
 use super::test_rows;
 
-/// Each message takes one request to acknowledge.
+/// Each pair of messages takes at least one request to receive, and one to acknowledge.
 const MESSAGES: usize = 1100;
 
-test_rows!(no_delivery_fails_at_the_request_limit: python(PYTHON_SQLALCHEMY, Postgres));
+test_rows!(no_delivery_fails_at_the_request_limit: python(PYTHON_SQLALCHEMY, Postgres), spring(SPRING_JDBC, Postgres));
 
 async fn no_delivery_fails_at_the_request_limit(variant: Variant, kind: DatabaseKind) {
     let mut deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
@@ -30,7 +30,7 @@ async fn no_delivery_fails_at_the_request_limit(variant: Variant, kind: Database
     deployment.forbid_retries().await;
     deployment.send_numbers(0..MESSAGES, None).await;
     let mut service = deployment.driver(variant).await;
-    assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
+    assert_eq!(service.run("consume batch=2", CONSUMER_GROUP).await, "done");
     eventually("each message has its effect", async || equal(deployment.database.effects().await.len(), MESSAGES))
         .await;
 }

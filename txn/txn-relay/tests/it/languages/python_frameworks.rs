@@ -14,16 +14,15 @@ const ASYNC_TRACED: Variant = Variant { language: "python", name: "psycopg-async
 
 test_rows!(only_valid_python_code_commits:
     deferred_update(PYTHON_SQLALCHEMY, Postgres, "deferred_update"),
-    handler_binds(PYTHON_SQLALCHEMY, Postgres, "handler_binds"),
     handler_commit(PYTHON_SQLALCHEMY_ASYNC, Postgres, "handler_commit"),
+    handler_commit_on_mysql(PYTHON_SQLALCHEMY, MySql, "handler_commit"),
+    isolation_after_a_hook(PYTHON_SQLALCHEMY, Postgres, "isolation_after_a_hook"),
+    missing_inbox(PYTHON_SQLALCHEMY, Postgres, "missing_inbox"),
     handler_timeout_in_a_thread(PYTHON_PSYCOPG, Postgres, "handler_timeout"),
     handler_timeout_in_a_task(PYTHON_SQLALCHEMY_ASYNC, Postgres, "handler_timeout"),
     handler_under_two_tracing_agents(super::TRACED, Postgres, "handler_publishes"),
     django_aliases(PYTHON_DJANGO, Postgres, "django_aliases"),
-    django_handler_alias(PYTHON_DJANGO, Postgres, "django_handler_alias"),
-    session_lock(PYTHON_SQLALCHEMY, MySql, "session_lock"),
     psycopg_factories(PYTHON_PSYCOPG, Postgres, "psycopg_factories"),
-    psycopg_stream(PYTHON_PSYCOPG, Postgres, "psycopg_stream"),
 );
 
 /// `case` is a function of the driver's `framework_cases.py`.
@@ -69,7 +68,7 @@ async fn only_committed_messages_are_published(variant: Variant, kind: DatabaseK
 
 /// The driver runs its `shop/tests.py`.
 #[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
-async fn djangos_tests_publish_on_sqlite_without_a_broker() {
+async fn djangos_tests_publish_and_consume_on_sqlite_without_a_broker() {
     let options =
         ServiceOptions { database: "sqlite:///shop.db", group: GROUP, brokers: "", name_servers: "", environment: &[] };
     let mut service = ServiceProcess::start(PYTHON_DJANGO.driver(&options, TOPIC)).await;

@@ -9,6 +9,7 @@ use std::env;
 use std::process::Command;
 use std::rc::Rc;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -200,7 +201,11 @@ impl Driver {
 
     fn consume(&self, group: &str, options: &CaseOptions<'_>) -> Result<()> {
         let inbox = Inbox::new(self.database.clone());
-        let mut consumer = Consumer::builder(&self.name_server).group(group).inbox(inbox).on(TOPIC, handle);
+        let consumer = Consumer::builder(&self.name_server).group(group).inbox(inbox);
+        let mut consumer = match options.get("batch") {
+            Some(size) => consumer.max_batch(size.parse()?).on_batch(TOPIC, handle_batch),
+            None => consumer.on(TOPIC, async |tx, delivery: Msg<u32>| handle(tx, delivery, 1).await),
+        };
         if options.get("ordered") == Some(&"true") {
             consumer = consumer.in_order();
         }
@@ -220,11 +225,27 @@ impl Driver {
     }
 }
 
-async fn handle(tx: &mut Transaction<DatabaseConnection>, delivery: Msg<u32>) -> Result<()> {
+async fn handle_batch(tx: &mut Transaction<DatabaseConnection>, batch: Vec<Msg<u32>>) -> Result<()> {
+    let batch_size = batch.len();
+    for delivery in batch {
+        handle(tx, delivery, batch_size).await?;
+    }
+    Ok(())
+}
+
+async fn handle(tx: &mut Transaction<DatabaseConnection>, delivery: Msg<u32>, batch_size: usize) -> Result<()> {
+    static CONFLICT_RUNS: AtomicU32 = AtomicU32::new(0);
     let key = delivery.body.to_string();
     let is_allowed = RELEASED.borrow().contains(&key);
     match delivery.message.property("test") {
         Some("stop") => stop(&key).await,
+        Some("size") => println!("{key} size {batch_size}"),
+        Some("conflict") => {
+            if CONFLICT_RUNS.fetch_add(1, Ordering::Relaxed) == 2 {
+                stop(&key).await;
+            }
+            tx.execute_unprepared("UPDATE balance SET amount = amount + 1").await?;
+        }
         Some("fail") if !is_allowed => {
             println!("{key} failed");
             bail!("the test has not allowed {key}");
@@ -232,7 +253,11 @@ async fn handle(tx: &mut Transaction<DatabaseConnection>, delivery: Msg<u32>) ->
         Some("trace") => println!("{key} trace {}", Span::current().context().span().span_context().trace_id()),
         _ => {}
     }
-    insert(tx, "effects", &key).await
+    insert(tx, "effects", &key).await?;
+    if let Some(statement) = delivery.message.property("finally") {
+        let _ = tx.execute_unprepared(statement).await;
+    }
+    Ok(())
 }
 
 fn request_span(options: &CaseOptions<'_>) -> Span {

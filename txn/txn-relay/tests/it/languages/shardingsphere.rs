@@ -53,6 +53,7 @@ fn assert_error(response: &str, text: &str) {
 }
 
 test_rows!(our_rows_commit_in_the_shard_of_the_business_rows:
+    behind_three_wrappers(Variant { name: "jdbc,shardingsphere,wrapped", ..SPRING_JDBC }, MySql),
     spring_jdbc(SPRING_JDBC_SHARDINGSPHERE, MySql),
     spring_jpa(SPRING_JPA_SHARDINGSPHERE, MySql),
 );
@@ -113,6 +114,7 @@ async fn handler_cannot_write_to_a_second_shard(variant: Variant, kind: Database
     for body in ["order-0", "order-1"] {
         shards.deployment.send(Message::new(TOPIC, body)).await;
     }
+    shards.deployment.forbid_retries().await;
     // The inbox row and the effect of each message are in different shards.
     assert_eq!(service.run("consume shards=ds_1,ds_0", CONSUMER_GROUP).await, "done");
     eventually("both messages are dead letters", async || {

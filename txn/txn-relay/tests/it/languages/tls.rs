@@ -1,4 +1,4 @@
-//! The Spring starter replaces the official consumer's TLS context. Boot 4 and 3.5 have different versions of Netty.
+//! The Spring starter's consumer verifies its broker. Boot 4 and 3.5 have different versions of protobuf.
 
 #![allow(clippy::disallowed_types, reason = "the test forwards raw sockets")]
 
@@ -23,22 +23,22 @@ async fn server_needs_the_right_ca_and_name(variant: Variant, kind: DatabaseKind
     let _relay = deployment.start_relay();
     let own_ca = cluster.security().unwrap();
     let other_ca = TestSecurity::new(&cluster.directory().join("other")).unwrap();
-    // The certificate names `localhost`, and 127.0.0.1, which is the broker's address in routes.
-    let own_name = format!("localhost:{}", cluster.name_server().port());
-    let other_name = forward("127.0.0.2:0", cluster.name_server()).await.to_string();
+    // The certificate names `localhost` and 127.0.0.1.
+    let broker: SocketAddr = cluster.brokers().parse().unwrap();
+    let own_name = format!("localhost:{}", broker.port());
+    let other_name = forward("127.0.0.2:0", broker).await.to_string();
 
-    for (key, ca, name_server, rejection) in [
-        ("wrong-ca", &other_ca, &own_name, Some("PKIX path")),
+    for (key, ca, address, rejection) in [
+        ("wrong-ca", &other_ca, &own_name, Some("unable to find valid certification path")),
         ("wrong-name", own_ca, &other_name, Some("No subject alternative names matching IP address 127.0.0.2")),
         ("right", own_ca, &own_name, None),
     ] {
         deployment.environment = ca.user_environment(NamesCluster::USER);
-        deployment.name_server.clone_from(name_server);
+        deployment.brokers.clone_from(address);
         let mut service = deployment.driver(variant).await;
         let response = service.run("consume", CONSUMER_GROUP).await;
         if let Some(reason) = rejection {
-            assert!(response.starts_with("error"), "{key}: {response}");
-            eventually(format!("the log says: {reason}"), async || service.output().contains(reason)).await;
+            assert!(response.starts_with("error") && response.contains(reason), "{key}: {response}");
         } else {
             assert_eq!(response, "done");
             assert_eq!(service.run("commit", key).await, "done");

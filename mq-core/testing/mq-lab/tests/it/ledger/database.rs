@@ -56,6 +56,14 @@ impl LedgerDatabase {
         Self::start(location, &schema)
     }
 
+    /// Creates a database on the same PostgreSQL server, with the tables of a driver's consumer.
+    pub(super) fn create_for_driver(&self, name: &str) -> Result<Self> {
+        self.execute(&format!("CREATE DATABASE {name}"))?;
+        let server = self.url.rsplit_once('/').map_or("", |(server, _)| server);
+        let schema = format!("{}; CREATE TABLE effects (order_key TEXT)", txn_sdk::migrations::V1.postgres);
+        Self::start(DatabaseLocation::Url(&format!("{server}/{name}")), &schema)
+    }
+
     fn start(location: DatabaseLocation<'_>, schema: &str) -> Result<Self> {
         let database = match location {
             DatabaseLocation::Url(url) => Self::connect(url)?,
@@ -106,6 +114,11 @@ impl LedgerDatabase {
     /// Returns the ids of the entries in the order in which the SDK's consumers handled them.
     pub(super) fn effects(&self) -> Result<Vec<i64>> {
         self.rows("SELECT entry_id FROM effects ORDER BY seq")
+    }
+
+    /// Returns the sorted ids that a driver's consumer has written.
+    pub(super) fn driver_effects(&self) -> Result<Vec<i64>> {
+        self.rows("SELECT order_key::bigint FROM effects ORDER BY 1")
     }
 
     pub(super) fn last_seq(&self, table: &str) -> Result<usize> {

@@ -1,5 +1,5 @@
 //! The ledger on Patroni. Writers and consumers share its database, so each failover hits the markers, the outbox and the
-//! inbox. One relay program connects through HAProxy, and the other has a URL with both nodes.
+//! inboxes of all four languages. One relay program connects through HAProxy, and the other has a URL with both nodes.
 
 use std::collections::HashSet;
 use std::slice;
@@ -11,6 +11,7 @@ use mq_testkit::scaling::BROKER_A;
 use super::comparison::DifferenceCounts;
 use super::database::{DatabaseLocation, LedgerDatabase};
 use super::deployment::{Deployment, Fault, ServiceProcess, retry, wait_for_growth};
+use super::inboxes::DriverConsumer;
 use super::patroni::{self, PatroniCluster};
 use super::service::{self, PublishMode, ServiceRole};
 use super::{final_differences, open_group, outbox};
@@ -24,6 +25,7 @@ pub(super) fn run() {
     let mut deployment = Deployment::start(DatabaseLocation::Url(patroni::PRIMARY_URL), open_group()).unwrap();
     // A panic makes the deployment and Patroni print their logs.
     deployment.start_outbox([patroni::PRIMARY_URL, &patroni::all_nodes_url()]).unwrap();
+    let consumers = DriverConsumer::start_all(&deployment.cluster, &deployment.database).unwrap();
     for fault in [Fault::KillMaster(BROKER_A), Fault::BrokerOutage] {
         deployment.inject(fault).unwrap();
         wait_for_progress(&deployment).unwrap();
@@ -44,6 +46,9 @@ pub(super) fn run() {
     println!("Patroni: {entries} entries, and {lost} on the demoted primary only");
     println!("SDK consumers: {sdk:?}\nJava consumer: {java:?}\ntopic: {topic:?}");
     assert_eq!([sdk, java, topic], [DifferenceCounts::default(); 3]);
+    for consumer in &consumers {
+        consumer.wait_for_effects(&deployment.database).unwrap();
+    }
 }
 
 /// Each writer and each relay program has to find the new primary without a restart.

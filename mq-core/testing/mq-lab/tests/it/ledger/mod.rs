@@ -10,6 +10,7 @@ mod deployment;
 mod drivers;
 mod failovers;
 mod failures;
+mod inboxes;
 mod outbox;
 mod patroni;
 mod scaling;

@@ -1,0 +1,192 @@
+//! What follows a handler that fails, breaks its transaction, hangs or kills its process, and a shard that is down.
+
+use mq_client::Message;
+use mq_protocol::body::SubscriptionGroupConfig;
+use mq_test_support::{equal, eventually};
+use mq_testkit::database::{DatabaseKind, DatabaseServer};
+use mq_testkit::service::Variant;
+
+use super::database::ServiceDatabase;
+use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
+use super::{in_each_language, on_postgres, test_rows};
+
+const FAILING_QUERY: &str = "SELECT * FROM no_such_table";
+/// On MySQL, a handler that has caught a deadlock does the same.
+const WRITE_AFTER_ROLLBACK: &str = "ROLLBACK; INSERT INTO effects VALUES ('late')";
+
+in_each_language!(only_the_bad_message_of_a_batch_fails:
+    python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
+    python_django(PYTHON_DJANGO, MySql),
+    rust_on_postgres(RUST, Postgres),
+    rust_on_mysql(RUST, MySql),
+);
+on_postgres!(ordered_batch_waits_at_its_bad_message);
+test_rows!(message_is_not_acknowledged_if_its_handler_breaks_the_transaction:
+    spring_on_postgres(SPRING_JPA, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
+    spring_on_mysql(SPRING_JDBC, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
+    go_on_postgres(GO_SQL, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
+    go_on_mysql(GO_SQL, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
+    python_on_postgres(PYTHON_PSYCOPG, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
+    python_on_mysql(PYTHON_SQLALCHEMY, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
+    rust_on_postgres(RUST, Postgres, &[super::FAILING_QUERY, "ROLLBACK"]),
+    rust_on_mysql(RUST, MySql, &["ROLLBACK"]),
+);
+test_rows!(message_is_not_acknowledged_with_a_part_of_its_effect:
+    spring(SPRING_JDBC, MySql),
+    go(GO_SQL, MySql),
+    python(PYTHON_DJANGO, MySql),
+);
+in_each_language!(handler_that_hangs_holds_neither_its_locks_nor_its_worker: python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres));
+test_rows!(pooled_connection_keeps_no_timeout_of_the_inbox:
+    spring_jdbc(SPRING_JDBC, MySql),
+    spring_jpa(SPRING_JPA, MySql),
+    go(GO_SQL, MySql),
+    python_sqlalchemy(PYTHON_SQLALCHEMY, MySql),
+    python_django(PYTHON_DJANGO, MySql),
+);
+on_postgres!(message_that_kills_its_process_becomes_the_only_dead_letter);
+test_rows!(shard_that_is_down_does_not_slow_the_other:
+    spring(SPRING_JDBC_ROUTING, Postgres),
+    go(GO_PGX, Postgres),
+    python(PYTHON_SQLALCHEMY, Postgres),
+);
+
+async fn start(kind: DatabaseKind) -> Deployment {
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    deployment.database.create_tables().await;
+    deployment.forbid_retries().await;
+    deployment
+}
+
+/// Sends numbers to one queue, so that a batch has neighbours. Only `special` has this `test` property.
+async fn send_in_a_row(deployment: &Deployment, count: usize, special: usize, test: &'static str) {
+    for number in 0..count {
+        let test = if number == special { test } else { "size" };
+        let message = Message::new(TOPIC, number.to_string()).property("test", test);
+        deployment.send(message.property("UNIQ_KEY", format!("message-{number}"))).await;
+    }
+}
+
+async fn only_the_bad_message_of_a_batch_fails(variant: Variant, kind: DatabaseKind) {
+    let deployment = start(kind).await;
+    // The second call sends a duplicate of the first two messages.
+    send_in_a_row(&deployment, 2, 5, "fail").await;
+    send_in_a_row(&deployment, 20, 5, "fail").await;
+    let mut service = deployment.consumer(variant, "consume batch=8 concurrency=1").await;
+
+    deployment.wait_for_dead_letters(&["5"]).await;
+    deployment.database.wait_for_effects(0..5).await;
+    deployment.database.wait_for_effects(6..20).await;
+    assert_eq!(deployment.database.effects().await.len(), 19);
+    let responses: Vec<_> = (0..20).flat_map(|number| service.responses_so_far(&number.to_string()).to_vec()).collect();
+    let sizes = responses.iter().filter_map(|response| response.strip_prefix("size ")?.parse::<usize>().ok());
+    assert!(matches!(sizes.max(), Some(2..=8)), "{responses:?}");
+}
+
+async fn ordered_batch_waits_at_its_bad_message(variant: Variant, kind: DatabaseKind) {
+    const EFFECTS: &str = "SELECT order_key FROM effects ORDER BY seq";
+    let deployment = start(kind).await;
+    deployment.database.execute("ALTER TABLE effects ADD seq BIGSERIAL").await;
+    send_in_a_row(&deployment, 10, 3, "fail").await;
+    let mut service = deployment.consumer(variant, "consume batch=8 ordered=true").await;
+    // One delivery runs it at most five times, so the consumer has received it again.
+    service.responses("3", 8).await;
+    assert_eq!(deployment.database.texts(EFFECTS).await, ["0", "1", "2"]);
+
+    service.send("allow", "3");
+    let expected: Vec<_> = (0..10).map(|number| number.to_string()).collect();
+    eventually("all are handled in order", async || equal(&deployment.database.texts(EFFECTS).await, &expected)).await;
+}
+
+/// After its effect, each handler runs one of the statements, swallows its error, and reports success.
+async fn message_is_not_acknowledged_if_its_handler_breaks_the_transaction(
+    variant: Variant,
+    kind: DatabaseKind,
+    statements: &[&'static str],
+) {
+    let deployment = start(kind).await;
+    for (number, statement) in statements.iter().enumerate() {
+        deployment.send(Message::new(TOPIC, number.to_string()).property("finally", *statement)).await;
+    }
+    let _service = deployment.consumer(variant, "consume").await;
+    deployment.wait_for_dead_letters(&["0", "1", "2"][..statements.len()]).await;
+    assert_eq!(deployment.database.effects().await, [""; 0]);
+}
+
+/// MySQL cannot forbid the commit. The handler then loses its connection.
+async fn message_is_not_acknowledged_with_a_part_of_its_effect(variant: Variant, kind: DatabaseKind) {
+    let deployment = start(kind).await;
+    deployment.send(Message::new(TOPIC, "0").property("finally", "COMMIT; KILL CONNECTION_ID()")).await;
+    let _service = deployment.consumer(variant, "consume").await;
+    deployment.wait_for_dead_letters(&["0"]).await;
+    assert_eq!(deployment.database.effects().await, ["0"]);
+}
+
+async fn handler_that_hangs_holds_neither_its_locks_nor_its_worker(variant: Variant, kind: DatabaseKind) {
+    let deployment = start(kind).await;
+    deployment.send(Message::new(TOPIC, "1").property("test", "stop")).await;
+    let mut service = deployment.consumer(variant, "consume concurrency=1 timeout=5").await;
+    // The second try needs the only worker, and the lock of the first one's inbox row.
+    assert_eq!(service.responses("1", 2).await, ["stopped", "stopped"]);
+    deployment.wait_for_dead_letters(&["1"]).await;
+
+    service.send("resume", "1");
+    deployment.send(Message::new(TOPIC, "2")).await;
+    assert_eq!(service.responses("2", 1).await, ["handled"]);
+    assert_eq!(deployment.database.effects().await, ["2"]);
+}
+
+async fn pooled_connection_keeps_no_timeout_of_the_inbox(variant: Variant, kind: DatabaseKind) {
+    const SHORTENED: &str = "SELECT 'session' FROM performance_schema.variables_by_thread JOIN performance_schema.threads
+        USING (thread_id) WHERE processlist_db = DATABASE() AND variable_name = 'wait_timeout' AND variable_value = 3601";
+    let server = DatabaseServer::start(kind, &[("performance-schema", "ON")]).unwrap();
+    let deployment = Deployment::start(ServiceDatabase::create_at(kind, |name| server.url(name)).await, "").await;
+    deployment.database.create_tables().await;
+    deployment.forbid_retries().await;
+    let mut service = deployment.consumer(variant, "consume timeout=3600").await;
+    deployment.send(Message::new(TOPIC, "1").property("test", "stop")).await;
+    service.responses("1", 1).await;
+    assert_eq!(deployment.database.texts(SHORTENED).await.len(), 1);
+
+    service.send("resume", "1");
+    deployment.send(Message::new(TOPIC, "2").property("test", "fail")).await;
+    deployment.wait_for_dead_letters(&["2"]).await;
+    assert_eq!(deployment.database.effects().await, ["1"]);
+    assert_eq!(deployment.database.texts(SHORTENED).await, [""; 0]);
+}
+
+async fn message_that_kills_its_process_becomes_the_only_dead_letter(variant: Variant, kind: DatabaseKind) {
+    const DELIVERIES: i32 = 3;
+    let deployment = start(kind).await;
+    let group_name = CONSUMER_GROUP.into();
+    let group = SubscriptionGroupConfig { group_name, retry_max_times: DELIVERIES - 1, ..Default::default() };
+    deployment.admin.put_group(&group).await.unwrap();
+    send_in_a_row(&deployment, 8, 3, "stop").await;
+    for _ in 0..DELIVERIES {
+        let mut service = deployment.consumer(variant, "consume batch=8 concurrency=1").await;
+        service.responses("3", 1).await;
+        service.kill();
+    }
+
+    let _service = deployment.consumer(variant, "consume batch=8 concurrency=1").await;
+    deployment.database.wait_for_effects(0..3).await;
+    deployment.database.wait_for_effects(4..8).await;
+    deployment.wait_for_dead_letters(&["3"]).await;
+}
+
+async fn shard_that_is_down_does_not_slow_the_other(variant: Variant, kind: DatabaseKind) {
+    /// A worker that paused for a second after each message of the shard that is down would need longer than the test waits.
+    const MESSAGES: usize = 600;
+    let deployment = start(kind).await;
+    let healthy = &deployment.database;
+    let down = ServiceDatabase::create(kind).await;
+    down.create_tables().await;
+    healthy.execute(&format!("ALTER DATABASE {} ALLOW_CONNECTIONS false", down.name)).await;
+    deployment.send_numbers(0..MESSAGES, None).await;
+    let consume = format!("consume concurrency=1 shards={},{}", healthy.name, down.name);
+    let _service = deployment.consumer(variant, &consume).await;
+    eventually("the healthy shard has its effects", async || equal(healthy.effects().await.len(), MESSAGES / 2)).await;
+
+    healthy.execute(&format!("ALTER DATABASE {} ALLOW_CONNECTIONS true", down.name)).await;
+    eventually("no message has used its attempt", async || equal(down.effects().await.len(), MESSAGES / 2)).await;
+}
