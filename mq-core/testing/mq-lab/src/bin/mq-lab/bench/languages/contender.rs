@@ -152,17 +152,21 @@ impl<'a> Contender<'a> {
     }
 }
 
-fn python_command(stack: Stack<'_>, url: &str, broker: &DeployedBroker, workers: u16) -> Result<Command> {
-    let library = match stack {
-        Stack::OtherBuild(build) => build.join("python"),
-        _ => workspace().join("txn/clients/python/src"),
-    };
+/// Returns the command of a program in bench-python, with the library of this build or of the one in `build`.
+pub(super) fn python_program(name: &str, build: Option<&Path>) -> Result<Command> {
+    let library = build.map_or_else(|| workspace().join("txn/clients/python/src"), |build| build.join("python"));
     ensure!(library.join("checkback").is_dir(), "{} has no package checkback", library.display());
     let output = workspace().join("target/contract-python");
     let mut command = Command::new(output.join("venv/bin/python"));
-    command.arg(workspace().join("mq-core/testing/mq-lab/clients/bench-python/order_load.py"));
-    command.args([url, GROUP]).arg(workers.to_string());
+    command.arg(workspace().join("mq-core/testing/mq-lab/clients/bench-python").join(name));
     command.env("PYTHONPATH", library).env("PYTHONPYCACHEPREFIX", output.join("bytecode"));
+    Ok(command)
+}
+
+fn python_command(stack: Stack<'_>, url: &str, broker: &DeployedBroker, workers: u16) -> Result<Command> {
+    let build = if let Stack::OtherBuild(build) = stack { Some(build) } else { None };
+    let mut command = python_program("order_load.py", build)?;
+    command.args([url, GROUP]).arg(workers.to_string());
     // The other build's library may send to the broker itself.
     command.env("CHECKBACK_BROKER", broker.grpc_address()?.to_string());
     Ok(command)

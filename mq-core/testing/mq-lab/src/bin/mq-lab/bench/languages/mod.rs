@@ -1,6 +1,8 @@
-//! `languages`: a Python and a Spring service that publish through the outbox, beside their references, and the relay alone.
+//! `languages`: a Python and a Spring service that publish through the outbox, beside their references, the relay alone, and
+//! the consumers of all three libraries.
 //! This file owns the order of the services' runs, and their goals.
 
+mod consumers;
 mod contender;
 mod relay;
 mod run;
@@ -24,7 +26,7 @@ const PYTHON_THREADS: u16 = 4;
 #[derive(Args)]
 pub(crate) struct LanguagesBenchOptions {
     /// The directory of an older build. It has `mq`, `txn-relay` or `txn-checker`, a copy of txn/clients/python/src as `python`,
-    /// and a copy of target/bench-spring.
+    /// and copies of bench-spring, contract-go and contract-spring from target.
     #[arg(long, value_name = "DIRECTORY")]
     other: Option<PathBuf>,
     /// Measures only this part.
@@ -54,6 +56,9 @@ pub(crate) struct LanguagesBenchOptions {
     /// Rows that have passed through the relay's table while a snapshot stays open.
     #[arg(long, default_value_t = 1_000_000)]
     dead_rows: u64,
+    /// The backlog that a consumer with a single handler drains in each run.
+    #[arg(long, default_value_t = 4_000, value_parser = clap::value_parser!(u64).range(1_000..))]
+    messages: u64,
     /// Where the brokers keep their files. PostgreSQL uses TMPDIR.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
@@ -67,6 +72,8 @@ enum LanguagesPart {
     Spring,
     /// The queries of idle relays, and a relay's rate while an open snapshot keeps dead rows.
     Relay,
+    /// The single and the batch handlers of Python, Go and Spring on a backlog, beside the single ones of --other.
+    Consumers,
 }
 
 impl LanguagesBenchOptions {
@@ -86,6 +93,9 @@ pub(crate) async fn compare(options: &LanguagesBenchOptions) -> Result<()> {
     }
     if options.includes(LanguagesPart::Relay) {
         rows.extend(Box::pin(relay::measure(options)).await?);
+    }
+    if options.includes(LanguagesPart::Consumers) {
+        rows.extend(Box::pin(consumers::measure(options)).await?);
     }
     print_and_check(&rows)
 }
