@@ -217,7 +217,8 @@ pub(crate) async fn select_newest(
     run_on_index(tx, &sql).await?.rows.into_iter().map(read).collect()
 }
 
-/// Describes the rows of a subscription whose messages were born before the horizon.
+/// Describes the rows of a subscription whose messages were born before the horizon. A negative time marks the partial effect
+/// of a handler in another language, and that row waits for an operator.
 pub(crate) fn expiring(subscription: SubscriptionId, horizon: UnixMillis) -> ExpiringRows {
     ExpiringRows {
         table: "checkback_inbox",
@@ -225,7 +226,7 @@ pub(crate) fn expiring(subscription: SubscriptionId, horizon: UnixMillis) -> Exp
         index: AGE_INDEX,
         index_prefix: Some(format!("subscription_id = {}", subscription.0)),
         age: AgeColumn::CreatedMillis,
-        filter: format!("born_ms < {}", horizon.0),
+        filter: format!("born_ms >= 0 AND born_ms < {}", horizon.0),
     }
 }
 

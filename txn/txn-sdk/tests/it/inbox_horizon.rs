@@ -270,10 +270,12 @@ async fn cleanup_does_not_wait_for_an_open_handler<D: TestDatabase>(engine: Data
     let due: Vec<_> = (0..1200).map(|key| row(key, 1)).collect();
     file.run(insert(&due.join(", "))).await;
     file.run(insert(&row(2000, 100 * DAY_MS))).await;
+    // The clean-up also leaves the row of a partial effect.
+    file.run(insert(&format!("({SUBSCRIPTION}, 1, -1, 'partial', NULL)"))).await;
     let handler = file.lock(insert(&row(3000, mq_client::now().0))).await;
     assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1200);
     handler.commit().await.unwrap();
-    assert_eq!(file.count("SELECT count(*) FROM checkback_inbox").await, 2);
+    assert_eq!(file.count("SELECT count(*) FROM checkback_inbox").await, 3);
 }
 
 async fn relay_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine: DatabaseEngine) {
