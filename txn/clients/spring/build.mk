@@ -9,7 +9,7 @@ spring_driver := mq-core/testing/mq-lab/clients/contract/spring
 # The lock is the one that all Maven builds take, because they share the local repository.
 spring_maven := flock mq-core/testing/mq-lab/clients/java mvn --quiet --batch-mode
 
-$(spring_copy)/pom.xml: $(shell find $(spring_starter) -name target -prune -o -not -name '*.md' -print) $(wildcard txn/txn-sdk/statements/*)
+$(spring_copy)/pom.xml: $(shell find $(spring_starter) -name target -prune -o -not -name '*.md' -print) $(wildcard txn/txn-sdk/statements/* $(spring_starter)/src/main/proto/*/*/*/*)
 	rm -rf $(@D)
 	mkdir -p $(@D)
 	tar --directory $(spring_starter) --exclude target --dereference --create . | tar --directory $(@D) --extract --touch

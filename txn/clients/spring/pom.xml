@@ -18,6 +18,8 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <spring-boot.version>3.5.16</spring-boot.version>
     <grpc.version>1.84.1</grpc.version>
+    <!-- This is the release that gRPC depends on. Generated code also runs on later ones. -->
+    <protoc.version>3.25.9</protoc.version>
     <jackson3.version>3.1.9</jackson3.version>
   </properties>
 
@@ -37,15 +39,6 @@
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-starter-jdbc</artifactId>
-    </dependency>
-    <dependency>
-      <groupId>org.apache.rocketmq</groupId>
-      <artifactId>rocketmq-proto</artifactId>
-      <version>2.1.2</version>
-      <exclusions>
-        <!-- It names old releases of gRPC and its dependencies. -->
-        <exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion>
-      </exclusions>
     </dependency>
     <dependency>
       <groupId>io.grpc</groupId>
@@ -175,6 +168,51 @@
       </resource>
     </resources>
     <plugins>
+      <!-- The protocol's classes get a package of our own, so that they do not clash with those of Apache's client. -->
+      <plugin>
+        <artifactId>maven-antrun-plugin</artifactId>
+        <version>3.1.0</version>
+        <executions>
+          <execution>
+            <phase>initialize</phase>
+            <goals><goal>run</goal></goals>
+            <configuration>
+              <target>
+                <copy todir="${project.build.directory}/proto">
+                  <fileset dir="src/main/proto"/>
+                  <filterchain>
+                    <replacestring from="package apache.rocketmq.v2;" to='package apache.rocketmq.v2;
+                        option java_package = "io.checkback.spring.wire"; option java_multiple_files = true;'/>
+                  </filterchain>
+                </copy>
+              </target>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
+      <plugin>
+        <groupId>io.github.ascopes</groupId>
+        <artifactId>protobuf-maven-plugin</artifactId>
+        <version>2.13.0</version>
+        <configuration>
+          <protocVersion>${protoc.version}</protocVersion>
+          <sourceDirectories>
+            <sourceDirectory>${project.build.directory}/proto</sourceDirectory>
+          </sourceDirectories>
+          <binaryMavenPlugins>
+            <binaryMavenPlugin>
+              <groupId>io.grpc</groupId>
+              <artifactId>protoc-gen-grpc-java</artifactId>
+              <version>${grpc.version}</version>
+            </binaryMavenPlugin>
+          </binaryMavenPlugins>
+        </configuration>
+        <executions>
+          <execution>
+            <goals><goal>generate</goal></goals>
+          </execution>
+        </executions>
+      </plugin>
       <plugin>
         <artifactId>maven-source-plugin</artifactId>
         <version>3.4.0</version>

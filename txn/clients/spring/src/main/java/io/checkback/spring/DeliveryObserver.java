@@ -2,7 +2,7 @@ package io.checkback.spring;
 
 import java.time.Duration;
 
-/** Learns the result of each delivery, for example for metrics. Consumers call all beans of this type, concurrently. */
+/** Learns the result of each delivery that has had its turn, for example for metrics. Consumers call all beans of this type, concurrently. */
 @FunctionalInterface
 public interface DeliveryObserver {
     enum Outcome {

@@ -50,6 +50,10 @@ final class Dispatcher {
             return isWithdrawn;
         }
 
+        synchronized boolean hasStarted() {
+            return hasStarted;
+        }
+
         private synchronized boolean start() {
             hasStarted = !isWithdrawn;
             return hasStarted;
@@ -222,7 +226,8 @@ final class Dispatcher {
                 // The connection may have died in the handler or the commit. Only another try tells that from a bad message.
                 LOG.warn("message " + first.message.id() + " failed and is tried again at once: " + failure);
             }
-            int size = Math.min((batch.size() + 1) / 2, options.batchSize());
+            // Each half with a message that hangs would wait for the whole timeout again.
+            int size = failure instanceof InboxCall.AbandonedException ? 1 : Math.min((batch.size() + 1) / 2, options.batchSize());
             for (int end = batch.size(); end > 0; end -= size) {
                 batches.push(batch.subList(Math.max(0, end - size), end));
             }

@@ -20,6 +20,14 @@ final class InboxCall {
     private static final Semaphore ABANDONED_CALLS = new Semaphore(64);
     private static final Log LOG = LogFactory.getLog(InboxCall.class);
 
+    static final class AbandonedException extends CheckbackException {
+        private static final long serialVersionUID = 1;
+
+        AbandonedException() {
+            super("the handler or its commit has exceeded its timeout");
+        }
+    }
+
     volatile boolean isInserting;
     volatile boolean hasRunHandler;
     private volatile long expiresAtNanos = System.nanoTime() + STEP_TIMEOUT.toNanos();
@@ -46,7 +54,7 @@ final class InboxCall {
                     isAbandoned = true;
                     onAbandon.run();
                     throw hasRunHandler
-                            ? new CheckbackException("the handler or its commit has exceeded its timeout")
+                            ? new AbandonedException()
                             : new DatabaseUnavailableException("the database does not respond", null, isInserting);
                 }
             }

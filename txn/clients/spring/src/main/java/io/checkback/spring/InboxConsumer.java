@@ -65,6 +65,7 @@ public final class InboxConsumer implements AutoCloseable {
             broker.close();
             throw new CheckbackException("cannot start group " + options.group() + ": " + rejection.getMessage(), rejection);
         }
+        LOG.info("consuming " + options.topic() + " as group " + options.group());
         factory.running.add(this);
         stopHeartbeats = Background.repeat(HEARTBEAT_INTERVAL, () -> attempt("send a heartbeat", broker::heartbeat));
         for (int number = 0; number < options.concurrency(); number++) {
@@ -150,7 +151,12 @@ public final class InboxConsumer implements AutoCloseable {
         var fresh = leases.stream().filter(it -> !repeated.contains(it)).toList();
         unsettled.addAll(leases);
         var stopRenewals = Background.repeat(invisibleTime.dividedBy(3), () -> Background.forEach(leases, this::renew));
-        var stopWithdrawals = Background.repeat(MAX_QUEUE_TIME, () -> Background.forEach(leases.subList(1, leases.size()), this::withdraw));
+        var stopWithdrawals = Background.repeat(MAX_QUEUE_TIME, () -> {
+            // The messages stay until a handler has started, so that each receive makes progress.
+            if (leases.stream().anyMatch(it -> it.delivery.hasStarted())) {
+                Background.forEach(leases, this::withdraw);
+            }
+        });
         try {
             Background.forEach(repeated, lease -> renew(lease, true));
             handleAndSettle(fresh);
