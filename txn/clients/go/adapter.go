@@ -80,9 +80,15 @@ func (d sqlDB[T]) Transact(ctx context.Context, options TxOptions, body func(T, 
 		return err
 	}
 	// A handler that never returns must not keep its place in the pool.
-	stop := context.AfterFunc(ctx, func() { discard(conn) })
+	stop := context.AfterFunc(ctx, func() {
+		// Conn.Raw can panic if the rollback of database/sql closes the connection at the same moment.
+		defer recoverAs(new(error))
+		discard(conn)
+	})
 	defer func() {
-		stop()
+		if !stop() {
+			return
+		}
 		// After a cancellation, the rollback may still be pending, and turning autocommit on would commit.
 		for _, statement := range []string{"SET autocommit = @checkback_autocommit", options.AfterEnd} {
 			if ctx.Err() != nil {

@@ -262,8 +262,7 @@ func (c *Consumer[T]) deliver(ctx context.Context, dispatcher *dispatcher[T], me
 	renewing, stopRenewing := context.WithCancel(context.Background())
 	defer stopRenewing()
 	go c.renew(renewing, all, &mutex)
-	withdrawal := time.AfterFunc(maxQueueTime, func() { c.withdraw(all[1:], &mutex) })
-	defer withdrawal.Stop()
+	go c.withdraw(renewing, all, &mutex)
 	for _, part := range append([][]*lease[T]{fresh}, slices.Collect(slices.Chunk(repeated, 1))...) {
 		var tasks []*task[T]
 		mutex.Lock()
@@ -281,15 +280,21 @@ func (c *Consumer[T]) deliver(ctx context.Context, dispatcher *dispatcher[T], me
 	}
 }
 
-func (c *Consumer[T]) withdraw(leases []*lease[T], mutex *sync.Mutex) {
-	mutex.Lock()
-	defer mutex.Unlock()
-	forEach(leases, func(l *lease[T]) {
-		if !l.isSettled && l.turn.CompareAndSwap(turnWaiting, turnWithdrawn) {
-			l.isSettled = true
-			c.hide(l, maxQueueTime, true)
+func (c *Consumer[T]) withdraw(ctx context.Context, leases []*lease[T], mutex *sync.Mutex) {
+	for sleep(ctx, maxQueueTime) {
+		// The messages stay until a handler has started, so that each receive makes progress.
+		if !slices.ContainsFunc(leases, func(l *lease[T]) bool { return l.turn.Load() == turnStarted }) {
+			continue
 		}
-	})
+		mutex.Lock()
+		forEach(leases, func(l *lease[T]) {
+			if !l.isSettled && l.turn.CompareAndSwap(turnWaiting, turnWithdrawn) {
+				l.isSettled = true
+				c.hide(l, maxQueueTime, true)
+			}
+		})
+		mutex.Unlock()
+	}
 }
 
 func (c *Consumer[T]) renew(ctx context.Context, leases []*lease[T], mutex *sync.Mutex) {

@@ -4,6 +4,7 @@ package checkback
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -199,7 +200,12 @@ func (r *round[T]) retryOrFail(batch []*task[T], err error) {
 		// The connection may have died in the handler or the commit. Only another try tells that from a bad message.
 		r.config.Logger.Warn("checkback: message failed and is tried again at once", "id", batch[0].delivery.ID, "error", err)
 	}
-	r.batches = append(slices.Collect(slices.Chunk(batch, min((len(batch)+1)/2, r.batchSize))), r.batches...)
+	size := min((len(batch)+1)/2, r.batchSize)
+	if errors.Is(err, errStepTimeout) {
+		// Each half with the message that hangs would wait for the whole timeout again.
+		size = 1
+	}
+	r.batches = append(slices.Collect(slices.Chunk(batch, size)), r.batches...)
 }
 
 func (d *dispatcher[T]) isSecondFailure(id string) bool {

@@ -29,7 +29,6 @@ var (
 	brokerAddress = flag.String("broker", "127.0.0.1:8081", "the broker's gRPC address")
 	group         = flag.String("group", "loyalty", "the relay's --group")
 	consumerGroup = flag.String("consumer-group", "loyalty", "the group that consumes "+orderEventsTopic)
-	_             = flag.String("nameserver", "", "not used: a gRPC client needs only the broker")
 )
 
 var insertPoints = map[checkback.Dialect]string{

@@ -29,7 +29,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--database", required=True, help="postgres://user@host/db or mysql://user@host/db")
     parser.add_argument("--broker", default="127.0.0.1:8081")
-    parser.add_argument("--nameserver", help="unused: a gRPC client needs only --broker")
     parser.add_argument("--group", default="loyalty", help="the relay's --group")
     parser.add_argument("--consumer-group", default="loyalty")
     arguments = parser.parse_args()

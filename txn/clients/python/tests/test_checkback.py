@@ -147,7 +147,7 @@ class PublishTest(unittest.TestCase):
             (Refund(orderId=7), b'{"orderId":7}'),
         ]:
             self.assertEqual(self.round_trip(body).body, encoded)
-            self.assertEqual(Message("01AB", "PAID", encoded).decode(type(body)), body)
+            self.assertEqual(self.round_trip(body).decode(type(body)), body)
             self.assertRaises(ValueError, Message("01AB", "PAID", b"{}").decode, type(body))
 
     def test_invalid_message_is_rejected(self):

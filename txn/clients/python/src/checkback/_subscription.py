@@ -194,12 +194,12 @@ class Subscription:
         lock = asyncio.Lock()
         self._leases.update(leases)
         renewals = asyncio.create_task(self._renew(leases, lock))
+        withdrawals = asyncio.create_task(self._withdraw(leases, lock))
+        if len(leases) > 1 or self._idle_workers.empty():
+            async with lock:
+                await asyncio.gather(*(self._hide(lease, self.invisible_s, suspend=True) for lease in repeated))
         worker = await self._idle_workers.get()
-        withdrawal = asyncio.create_task(self._withdraw(leases[1:], lock))
         try:
-            if len(leases) > 1:
-                async with lock:
-                    await asyncio.gather(*(self._hide(lease, self.invisible_s, suspend=True) for lease in repeated))
             for part in filter(None, [fresh, *([lease] for lease in repeated)]):
                 async with lock:
                     if part[0].is_suspended and not part[0].delivery.is_withdrawn:
@@ -214,15 +214,18 @@ class Subscription:
             self._leases.difference_update(leases)
             self._idle_workers.put_nowait(worker)
             renewals.cancel()
-            withdrawal.cancel()
+            withdrawals.cancel()
 
     async def _withdraw(self, leases: list[_Lease], lock: asyncio.Lock) -> None:
-        await asyncio.sleep(_MAX_QUEUE_TIME_S)
-        async with lock:
-            waiting = [lease for lease in leases if lease in self._leases and not lease.delivery.has_started]
-            for lease in waiting:
-                lease.delivery.is_withdrawn = True
-            await self._settle(waiting)
+        while True:
+            await asyncio.sleep(_MAX_QUEUE_TIME_S)
+            async with lock:
+                # One message stays until a handler has started, so that each receive makes progress.
+                candidates = leases if any(lease.delivery.has_started for lease in leases) else leases[1:]
+                waiting = [lease for lease in candidates if lease in self._leases and not lease.delivery.has_started]
+                for lease in waiting:
+                    lease.delivery.is_withdrawn = True
+                await self._settle(waiting)
 
     async def _renew(self, leases: list[_Lease], lock: asyncio.Lock) -> None:
         while True:

@@ -7,7 +7,8 @@ from datetime import timedelta
 
 from . import _sql
 from ._connection import current_transaction
-from ._coroutines import run_sync
+from ._coroutines import T, run_sync
+from ._message import Message
 
 __all__ = ["OutboxMessage", "apublished", "published"]
 
@@ -24,6 +25,10 @@ class OutboxMessage:
     properties: Mapping[str, str]
     delay: timedelta
     order_key: str | None
+
+    def decode(self, kind: type[T]) -> T:
+        """Works like `Message.decode`."""
+        return Message("", self.topic, self.body).decode(kind)
 
 
 def published(connection: object) -> list[OutboxMessage]:
