@@ -60,7 +60,6 @@ pub struct ServiceOptions<'a> {
     pub database: &'a str,
     pub group: &'a str,
     pub brokers: &'a str,
-    pub name_servers: &'a str,
     /// The variables for the user and TLS.
     pub environment: &'a [(&'static str, String)],
 }
@@ -81,7 +80,7 @@ impl Variant {
     fn command(self, program: &str, options: &ServiceOptions<'_>, arguments: &[&str]) -> Command {
         let mut command = Command::new(workspace().join(format!("target/contract-{}/{program}", self.language)));
         command.args(["--database", options.database, "--group", options.group]);
-        command.args(["--broker", options.brokers, "--nameserver", options.name_servers]);
+        command.args(["--broker", options.brokers]);
         command.args(arguments).envs(options.environment.iter().cloned());
         command
     }

@@ -44,6 +44,7 @@ test_rows!(pooled_connection_keeps_no_timeout_of_the_inbox:
     python_sqlalchemy(PYTHON_SQLALCHEMY, MySql),
     python_django(PYTHON_DJANGO, MySql),
 );
+on_postgres!(messages_behind_a_slow_handler_go_to_another_consumer);
 on_postgres!(message_that_kills_its_process_becomes_the_only_dead_letter);
 test_rows!(shard_that_is_down_does_not_slow_the_other:
     spring(SPRING_JDBC_ROUTING, Postgres),
@@ -149,10 +150,23 @@ async fn pooled_connection_keeps_no_timeout_of_the_inbox(variant: Variant, kind:
     assert_eq!(deployment.database.texts(SHORTENED).await.len(), 1);
 
     service.send("resume", "1");
+    assert_eq!(service.responses("1", 2).await, ["stopped", "handled"]);
+    assert_eq!(deployment.database.texts(SHORTENED).await, [""; 0], "after a commit");
     deployment.send(Message::new(TOPIC, "2").property("test", "fail")).await;
     deployment.wait_for_dead_letters(&["2"]).await;
-    assert_eq!(deployment.database.effects().await, ["1"]);
-    assert_eq!(deployment.database.texts(SHORTENED).await, [""; 0]);
+    // Django closes its connection instead, and the server ends that session a moment later.
+    eventually("a rollback restores it, too", async || equal(deployment.database.texts(SHORTENED).await, [""; 0]))
+        .await;
+}
+
+async fn messages_behind_a_slow_handler_go_to_another_consumer(variant: Variant, kind: DatabaseKind) {
+    let deployment = start(kind).await;
+    // By this message, the worker receives several at once.
+    send_in_a_row(&deployment, 50, 40, "stop").await;
+    let mut slow = deployment.consumer(variant, "consume concurrency=1").await;
+    assert_eq!(slow.responses("40", 1).await, ["stopped"]);
+    let _other = deployment.consumer(variant, "consume").await;
+    deployment.database.wait_for_effects(41..50).await;
 }
 
 async fn message_that_kills_its_process_becomes_the_only_dead_letter(variant: Variant, kind: DatabaseKind) {

@@ -141,8 +141,8 @@ impl Deployment {
     }
 
     pub(super) fn options(&self) -> ServiceOptions<'_> {
-        let Self { database, brokers, name_server, environment, .. } = self;
-        ServiceOptions { database: &database.proxy.url, group: GROUP, brokers, name_servers: name_server, environment }
+        let Self { database, brokers, environment, .. } = self;
+        ServiceOptions { database: &database.proxy.url, group: GROUP, brokers, environment }
     }
 
     /// Prepares a relay that creates its tables, and does not start it.

@@ -69,8 +69,7 @@ async fn only_committed_messages_are_published(variant: Variant, kind: DatabaseK
 /// The driver runs its `shop/tests.py`.
 #[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
 async fn djangos_tests_publish_and_consume_on_sqlite_without_a_broker() {
-    let options =
-        ServiceOptions { database: "sqlite:///shop.db", group: GROUP, brokers: "", name_servers: "", environment: &[] };
+    let options = ServiceOptions { database: "sqlite:///shop.db", group: GROUP, brokers: "", environment: &[] };
     let mut service = ServiceProcess::start(PYTHON_DJANGO.driver(&options, TOPIC)).await;
     assert_eq!(service.run("django-test", "tests").await, "done");
 }

@@ -21,7 +21,6 @@ var (
 	group         = flag.String("group", "", "the relay's group")
 	topic         = flag.String("topic", "", "the topic of all messages")
 	variant       = flag.String("variant", "sql", "sql, bun, pgx, gorm or gorm-prepared")
-	_             = flag.String("nameserver", "", "not used")
 )
 
 // resumes has a channel for each stopped key. It stays closed after `resume`.

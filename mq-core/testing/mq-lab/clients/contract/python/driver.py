@@ -229,7 +229,6 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     for flag in ("--database", "--broker", "--group", "--topic"):
         parser.add_argument(flag, required=True)
-    parser.add_argument("--nameserver", help="unused: a gRPC client needs only --broker")
     parser.add_argument("--variant", choices=VARIANTS, required=True)
     flags = parser.parse_args()
     os.environ.update(

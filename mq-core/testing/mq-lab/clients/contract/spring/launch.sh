@@ -34,7 +34,6 @@ while (($#)); do
         if [[ $value == *,boot3* ]]; then build=$0-boot3-build; fi
         if [[ $value == *,shardingsphere* ]]; then build=$0-shardingsphere-build; fi
         ;;
-    --nameserver) ;; # Only Rust needs it.
     *) echo "unknown flag $1" >&2; exit 2 ;;
     esac
     shift 2

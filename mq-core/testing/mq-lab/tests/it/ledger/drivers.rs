@@ -41,7 +41,6 @@ impl DriverWriter {
             database: urls[0],
             group: OUTBOX_GROUP,
             brokers: &cluster.brokers(),
-            name_servers: &cluster.name_servers(),
             environment: &environment,
         };
         let command = variant.driver(&options, TOPIC);

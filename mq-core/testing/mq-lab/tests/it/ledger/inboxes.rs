@@ -25,7 +25,6 @@ impl DriverConsumer {
                 database: database.tcp_url(),
                 group: OUTBOX_GROUP,
                 brokers: &cluster.brokers(),
-                name_servers: &cluster.name_servers(),
                 environment: &[],
             };
             let command = variant.driver(&options, TOPIC);

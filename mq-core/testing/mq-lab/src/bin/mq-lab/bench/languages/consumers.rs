@@ -101,9 +101,9 @@ impl ConsumerContender {
         sqlx::raw_sql("CREATE TABLE effects (order_key TEXT)").execute(&pool).await?;
         let broker = DeployedBroker::from_program(path, build.map(|build| build.join("mq")).as_deref()).await?;
         let name_servers = broker.name_servers.as_str();
-        let shared = ["--group", "bench", "--database", &database.url, "--nameserver", name_servers];
+        let shared = ["--group", "bench", "--database", &database.url];
         // The relay runs only to create the tables.
-        let arguments = [&shared[..], &["--create-tables"]].concat();
+        let arguments = [&shared[..], &["--create-tables", "--nameserver", name_servers]].concat();
         let mut relay = match build {
             None => RelayProcess::new(path, &arguments)?,
             Some(build) => RelayProcess::from_program(&relay_program(build)?, path, &arguments)?,
@@ -120,6 +120,10 @@ impl ConsumerContender {
 
         let mut command = driver_command(language, build)?;
         command.args(shared).args(["--topic", TOPIC, "--broker", &broker.grpc_address()?.to_string()]);
+        if build.is_some() && language == "spring" {
+            // That starter may consume over remoting.
+            command.env("CHECKBACK_NAMESERVER", name_servers);
+        }
         let service = ServiceProcess::start(command).await;
         let consume = if has_batches { "consume batch=32" } else { "consume" };
         Ok(Self { service, consume, backlog, runs: 0, broker, pool, database, _directory: directory })
