@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use shop_platform::events::{self, Purchase};
 use shop_platform::sales::{OrderState, PurchaseOutcome, PurchaseQuery};
 use thiserror::Error;
-use txn_sdk::{CheckRequest, CustomChecker, TxnError, TxnProducer};
+use txn_sdk::{CheckRequest, CheckResponse, CustomChecker, TxnError, TxnProducer};
 
 use crate::gate::{GateError, GatePurchaseRecord, GateRejection, RedisStockGate, ReservationState};
 use crate::order_client::{OrderClient, OrderClientError};
@@ -216,16 +216,16 @@ impl PurchaseProcessor {
 }
 
 /// Answers a checkback from the gate's state.
-async fn check_purchase(gate: RedisStockGate, request: CheckRequest) -> Verdict {
+async fn check_purchase(gate: RedisStockGate, request: CheckRequest) -> CheckResponse {
     let purchase: Purchase = match request.message.json() {
         Ok(purchase) => purchase,
         Err(error) => {
             tracing::error!(%error, "a broker checked a half message that is not a purchase");
-            return Verdict::Unknown;
+            return Verdict::Unknown.into();
         }
     };
-    gate.check(&purchase).await.unwrap_or_else(|error| {
+    gate.check(&purchase).await.map(CheckResponse::from).unwrap_or_else(|error| {
         tracing::warn!(%error, purchase_id = purchase.purchase_id, "a checkback got no verdict, because the gate is unavailable");
-        Verdict::Unknown
+        CheckResponse::Unavailable
     })
 }

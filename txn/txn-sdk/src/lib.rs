@@ -134,8 +134,8 @@ pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};
 pub use marker::{MarkerList, MarkerOptions, MarkerStore, assign_new_identity};
 pub use metrics::MetricSample;
 pub use mq_client::{
-    Credentials, InboxStatus, Message, ReceivedMessage, Secret, SecurityError, SecurityOptions, TaskPanicError,
-    UnixMillis, Verdict,
+    CheckResponse, Credentials, InboxStatus, Message, ReceivedMessage, Secret, SecurityError, SecurityOptions,
+    TaskPanicError, UnixMillis, Verdict,
 };
 #[cfg(feature = "tls")]
 pub use mq_client::{TlsConnector, TlsError};

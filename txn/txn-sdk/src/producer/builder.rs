@@ -135,7 +135,7 @@ impl TxnProducerBuilder<NoChecker> {
     pub fn checker<C, A>(self, check: C) -> TxnProducerBuilder<CustomChecker>
     where
         C: Fn(CheckRequest) -> A + Send + Sync + 'static,
-        A: Future<Output = Verdict> + Send + 'static,
+        A: Future<Output: Into<CheckResponse>> + Send + 'static,
     {
         self.with(vec![CustomChecker::new(check)])
     }

@@ -3,7 +3,7 @@
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use mq_client::{Message, ReceivedMessage, Verdict};
+use mq_client::{CheckResponse, Message, ReceivedMessage, Verdict};
 
 use super::{
     TxnProducer,
@@ -34,31 +34,36 @@ pub struct CheckRequest {
 /// * Return `Commit` only for what has happened for good.
 /// * Return `Rollback` only after making sure that it cannot happen any more. Mark the id as cancelled in the same
 ///   atomic step.
-/// * Return `Unknown` while neither is sure, and when your store does not respond.
+/// * Return `Unknown` while neither is sure. After fifteen such responses, the broker parks the message.
+/// * Return [`CheckResponse::Unavailable`] when your store does not respond. The broker then keeps asking until the outage ends.
 ///
-/// A response that takes longer than 30 seconds counts as `Unknown`, so that a check that hangs does not delay others.
+/// The function returns a [`Verdict`] or a [`CheckResponse`]. A call that takes longer than 30 seconds counts as `Unavailable`.
 #[derive(Clone)]
 pub struct CustomChecker {
-    check: Arc<dyn Fn(CheckRequest) -> VerdictFuture + Send + Sync>,
+    check: Arc<dyn Fn(CheckRequest) -> ResponseFuture + Send + Sync>,
     check_timeout: Duration,
 }
 
-type VerdictFuture = Pin<Box<dyn Future<Output = Verdict> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = CheckResponse> + Send>>;
 
 impl CustomChecker {
     pub(crate) fn new<C, A>(check: C) -> Self
     where
         C: Fn(CheckRequest) -> A + Send + Sync + 'static,
-        A: Future<Output = Verdict> + Send + 'static,
+        A: Future<Output: Into<CheckResponse>> + Send + 'static,
     {
-        Self { check: Arc::new(move |request| Box::pin(check(request))), check_timeout: CHECK_TIMEOUT }
+        let check = move |request| -> ResponseFuture {
+            let response = check(request);
+            Box::pin(async { response.await.into() })
+        };
+        Self { check: Arc::new(check), check_timeout: CHECK_TIMEOUT }
     }
 
-    pub(crate) async fn verdict(&self, request: CheckRequest) -> Verdict {
+    pub(crate) async fn verdict(&self, request: CheckRequest) -> CheckResponse {
         let id = request.transaction_id;
         tokio::time::timeout(self.check_timeout, (self.check)(request)).await.unwrap_or_else(|_| {
             tracing::warn!(%id, "checkback verdict is unknown: the service's own check took longer than {} ms", self.check_timeout.as_millis());
-            Verdict::Unknown
+            CheckResponse::Unavailable
         })
     }
 }
@@ -143,11 +148,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_check_that_hangs_is_unknown() {
-        let hanging =
-            CustomChecker { check_timeout: Duration::from_millis(5), ..CustomChecker::new(|_| std::future::pending()) };
-        assert_eq!(hanging.verdict(request()).await, Verdict::Unknown);
+    async fn a_check_that_hangs_counts_as_an_outage() {
+        let hanging = CustomChecker::new(|_| std::future::pending::<Verdict>());
+        let hanging = CustomChecker { check_timeout: Duration::from_millis(5), ..hanging };
+        assert_eq!(hanging.verdict(request()).await, CheckResponse::Unavailable);
         let committing = CustomChecker::new(|_| std::future::ready(Verdict::Commit));
-        assert_eq!(committing.verdict(request()).await, Verdict::Commit);
+        assert_eq!(committing.verdict(request()).await, Verdict::Commit.into());
     }
 }

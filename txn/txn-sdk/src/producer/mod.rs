@@ -109,7 +109,7 @@ impl HasChecker for CustomChecker {
 
 impl Checker for CustomChecker {
     async fn verdict(&self, _group: &str, request: CheckRequest) -> CheckResponse {
-        Self::verdict(self, request).await.into()
+        Self::verdict(self, request).await
     }
 }
 

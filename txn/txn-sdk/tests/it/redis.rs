@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mq_testkit::{process::workspace, redis::RedisServer};
 use redis::{Script, aio::ConnectionManager};
-use txn_sdk::{CheckRequest, CustomChecker, TxnProducer, Verdict};
+use txn_sdk::{CheckRequest, CheckResponse, CustomChecker, TxnProducer, Verdict};
 
 use crate::{
     fake_broker::FakeBroker,
@@ -34,11 +34,12 @@ async fn call(redis: &ConnectionManager, script: &str, id: impl ToString) -> red
     script.key(KEYS[0]).key(KEYS[1]).arg(id.to_string()).invoke_async(&mut redis.clone()).await
 }
 
-async fn check_reservation(redis: ConnectionManager, request: CheckRequest) -> Verdict {
+async fn check_reservation(redis: ConnectionManager, request: CheckRequest) -> CheckResponse {
     match call(&redis, CHECK, request.transaction_id).await.as_deref() {
-        Ok("reserved") => Verdict::Commit,
-        Ok("fenced") => Verdict::Rollback,
-        Ok(_) | Err(_) => Verdict::Unknown,
+        Ok("reserved") => Verdict::Commit.into(),
+        Ok("fenced") => Verdict::Rollback.into(),
+        Ok(_) => Verdict::Unknown.into(),
+        Err(_) => CheckResponse::Unavailable,
     }
 }
 
