@@ -128,7 +128,7 @@ async fn conflict_of_group_replication_uses_no_attempt(variant: Variant, kind: D
     // The handler stops in its third run. An ordinary failure would get only two.
     assert_eq!(service.responses("0", 1).await, ["stopped"]);
 
-    gate.close().await.unwrap();
+    sqlx::raw_sql("UNLOCK TABLES").execute(&mut gate).await.unwrap();
     eventually("the update is applied", async || equal(database.texts(BALANCE).await, ["10"])).await;
     service.send("resume", "0");
     database.wait_for_effects(0..1).await;
