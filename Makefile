@@ -245,7 +245,7 @@ check: rust $(nextest_program) ## Format, clippy and the fast tests that need no
 	$(clippy)
 	@$(nextest) run $(with_faults) --filterset '$(check_filter)' $(ARGS)
 
-PARTS := lint test $(addprefix test-,integration lints portable clients grpc-clients names languages python-releases apache tier monitoring images packages pages console databases shop soaks ledger scaling proof mutants) \
+PARTS := lint test $(addprefix test-,integration lints portable clients grpc-clients names languages python-releases apache stripe tier monitoring images packages pages console databases shop soaks ledger scaling proof mutants) \
 	proof-cluster proof-long-life test-rest
 # The parts use new seeds each time. SEED=NUMBER repeats a run.
 SEED := $(shell echo $$RANDOM)
@@ -301,6 +301,14 @@ include txn/clients/clients.mk
 .PHONY: test-apache
 test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) test-build ## Stores, replication and the SDK with Apache's broker
 	$(call run_part,$(call filterset,$(apache_tests)),,$(with_faults))
+
+.PHONY: test-stripe
+test-stripe: target/stripe-mock/stripe-mock target/stripe-python/installed test-build ## The shop's payment client on stripe-mock and localstripe, and Stripe's Python SDK on our simulator
+	$(call run_part,$(call filterset,$(stripe_tests)),,$(with_faults))
+
+target/stripe-mock/stripe-mock:
+	@$(require) go1.24
+	GOBIN=$(abspath $(@D)) go install github.com/stripe/stripe-mock@v0.208.0
 
 .PHONY: test-tier
 test-tier: servers seaweedfs $(java_jars) $(grpc_java_jar) test-build ## The archive on a real S3 server: official clients, failovers, damage and restores; needs micromamba
@@ -554,7 +562,8 @@ $(cpp_package): $(clients)/cpp/requirements.txt
 target/grpc-python/installed: $(clients)/grpc/python/requirements.txt
 target/patroni/installed: $(clients)/databases/patroni.txt
 target/seekdb/installed: $(clients)/databases/seekdb.txt
-$(cpp_package) target/grpc-python/installed target/patroni/installed target/seekdb/installed:
+target/stripe-python/installed: order-service/tests/it/stripe/requirements.txt
+$(cpp_package) $(foreach name,grpc-python patroni seekdb stripe-python,target/$(name)/installed):
 	@$(require) python3-venv
 	python3 -m venv --clear $(@D)
 	$(@D)/bin/pip install --quiet --disable-pip-version-check --require-hashes --requirement $^

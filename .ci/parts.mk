@@ -22,6 +22,8 @@ languages_tests := txn-relay/languages::
 apache_tests := $(addprefix mq-lab/,apache:: replication:: replay::half_message_that_no_replica) \
 	mq-console/apache:: txn-sdk/apache:: order-service/workflows::.*apache
 
+stripe_tests := order-service/stripe::
+
 tier_tests := mq-lab/tier:: seckill-demo/tier::
 
 monitoring_tests := mq-lab/monitoring::prometheus
@@ -33,7 +35,7 @@ databases_tests := txn-sdk/mysql_servers:: \
 	txn-sdk/poolers:: txn-relay/languages::database_faults::.*::rust \
 	$(addprefix order-service/,.*_on_mariadb .*_on_mysql .*_on_postgres .*_on_every_database databases:: disconnects:: startup::) \
 	$(addprefix order-service/,feeds::.*::mariadb feeds::.*::mysql feeds::.*::postgres) \
-	$(addprefix order-service/,callbacks::callbacks_at_the_same_time stock::a_hundred_buyers)
+	$(addprefix order-service/,stock::a_hundred_buyers)
 
 shop_tests := seckill-demo/faults:: seckill-demo/replay::.*master $(addprefix flash-sale/,load:: production_redis:: sale::a_crowd)
 
@@ -48,7 +50,7 @@ proof_tests := $(addprefix mq-lab/,proof::simulation:: proof::real::rows kill:: 
 
 mutants_tests := mq-lab/proof::mutants::.*_is_caught mq-lab/mutants::proof:: shop-lab/soak::mutants::proof::
 
-part_tests := $(foreach part,lints clients grpc_clients names languages apache tier monitoring images databases shop soaks ledger scaling proof mutants,$($(part)_tests))
+part_tests := $(foreach part,lints clients grpc_clients names languages apache stripe tier monitoring images databases shop soaks ledger scaling proof mutants,$($(part)_tests))
 
 # With LONG=1 these two parts use an optimised build, and `make test-rest` runs a few of their seeds with debug assertions.
 cluster_tests := mq-broker/group::faults:: mq-replica/model::

@@ -88,6 +88,8 @@ ENTRYPOINT ["txn-relay"]
 
 FROM base AS order-service
 COPY --from=compiled-shop /programs/order-service /usr/local/bin/
+# For TLS to the payment gateway.
+COPY --from=compiled-shop /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 LABEL org.opencontainers.image.title="order-service" \
       org.opencontainers.image.description="Orders, payments and what follows a payment, in Checkback's reference shop"
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["order-service", "ready"]

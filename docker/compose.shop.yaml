@@ -3,7 +3,7 @@
 # It has no pages, because they kill and restart processes. compose.yaml has them.
 #
 # The secrets below are for a demo on this machine. Before anybody else can reach the shop, set SESSION_KEY, ADMIN_TOKEN,
-# GATEWAY_SECRET, PARTNERS_SECRET, DATABASE_PASSWORD and PRESET_USERS in the environment or in the file docker/.env.
+# GATEWAY_API_KEY, GATEWAY_WEBHOOK_SECRET, PARTNERS_SECRET, DATABASE_PASSWORD and PRESET_USERS in the environment or in docker/.env.
 #
 # The services have --insecure, because a published port reaches a container from outside. All ports are published on loopback only.
 # The broker is open, too; compose.secure.yaml gives it a user and TLS.
@@ -43,8 +43,11 @@ x-simulator: &simulator
 x-secrets: &secrets
   SESSION_KEY: ${SESSION_KEY:-checkback-demo-sessions}
   ADMIN_TOKEN: ${ADMIN_TOKEN:-checkback-demo-admin}
-  GATEWAY_SECRET: ${GATEWAY_SECRET:-checkback-demo-gateway}
   PARTNERS_SECRET: ${PARTNERS_SECRET:-checkback-demo-partners}
+
+x-gateway-secrets: &gateway-secrets
+  GATEWAY_API_KEY: ${GATEWAY_API_KEY:-checkback-demo-gateway}
+  GATEWAY_WEBHOOK_SECRET: ${GATEWAY_WEBHOOK_SECRET:-checkback-demo-webhooks}
 
 services:
   network:
@@ -129,9 +132,9 @@ services:
     build: {context: .., dockerfile: docker/Dockerfile, target: order-service}
     command: [serve, --insecure]
     environment:
-      <<: *secrets
+      <<: [*secrets, *gateway-secrets]
       LISTEN: 0.0.0.0:8091
-      CALLBACK_URL: http://127.0.0.1:8091/gateway/callback
+      GATEWAY_URL: ${GATEWAY_URL:-http://127.0.0.1:8082}
       DATABASE_URL: mysql://shop:${DATABASE_PASSWORD:-checkback-demo-database}@127.0.0.1/shop_orders
       PRESET_USERS: ${PRESET_USERS:-ada:demo-password,bob:demo-password,cleo:demo-password}
       # An unpaid order is closed after this time.
@@ -141,7 +144,7 @@ services:
     <<: *simulator
     command: [gateway, --insecure]
     environment:
-      <<: *secrets
+      <<: [*secrets, *gateway-secrets]
       LISTEN: 0.0.0.0:8082
       DATABASE_URL: mysql://shop:${DATABASE_PASSWORD:-checkback-demo-database}@127.0.0.1/shop_gateway
 
@@ -170,7 +173,7 @@ services:
       topics: {condition: service_completed_successfully}
       redis: {condition: service_healthy}
 
-  # One address for all services. It serves the sold-out response from its cache.
+  # One address for all services. It serves the state of the sales and the sold-out response from its cache.
   front:
     <<: *container
     image: nginx:1

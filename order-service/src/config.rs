@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use mq_net::Listener;
 use shop_platform::access::AccessControl;
-use shop_platform::arguments::{ListenArgs, ReadinessProbeArgs};
+use shop_platform::arguments::{GatewayArgs, ListenArgs, ReadinessProbeArgs};
 use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::http::MerchantKey;
@@ -27,7 +27,7 @@ pub struct Cli {
     pub command: ShopCommand,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub enum ServiceCommand {
     /// Orders and payments, and the orders of flash sales.
     Serve(ServeArgs),
@@ -90,7 +90,7 @@ pub enum PublishingService {
 }
 
 /// Settings of a service that users call, and that takes part in the shop's messages.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct CommonServiceArgs {
     #[command(flatten)]
     pub listen: ListenArgs,
@@ -132,19 +132,12 @@ impl CommonServiceArgs {
     }
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct ServeArgs {
     #[command(flatten)]
     pub service: CommonServiceArgs,
-    /// The payment gateway's URL.
-    #[arg(long, env = "GATEWAY_URL", default_value = "http://127.0.0.1:8082")]
-    pub gateway_url: String,
-    /// The key shared with the gateway.
-    #[arg(long, env = "GATEWAY_SECRET")]
-    pub gateway_secret: Secret,
-    /// The URL for the gateway's callbacks. Default: this service's own.
-    #[arg(long, env = "CALLBACK_URL")]
-    pub callback_url: Option<String>,
+    #[command(flatten)]
+    pub gateway: GatewayArgs,
     /// Users to create at the start if they are missing: `name:password`, separated by commas.
     #[arg(long, env = "PRESET_USERS", value_delimiter = ',')]
     pub preset_users: Vec<PresetUser>,
@@ -154,7 +147,7 @@ pub struct ServeArgs {
 }
 
 /// Settings of a service that publishes messages with its transactions.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct PublisherArgs {
     /// Publish through the outbox instead of half messages, and be ready while no broker runs.
     #[arg(long, env = "OUTBOX")]
@@ -177,7 +170,7 @@ impl From<PublisherArgs> for PublisherOptions {
     }
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct RedPacketsArgs {
     #[command(flatten)]
     pub service: CommonServiceArgs,
@@ -186,7 +179,7 @@ pub struct RedPacketsArgs {
     pub packet_seconds: u32,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct AnalyticsArgs {
     #[command(flatten)]
     pub service: CommonServiceArgs,
@@ -196,7 +189,7 @@ pub struct AnalyticsArgs {
 }
 
 /// Settings of a service that calls the carrier or the provider of texts.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct PartnerArgs {
     #[command(flatten)]
     pub service: CommonServiceArgs,

@@ -12,6 +12,7 @@ use order_service::{logistics, notifications, points, red_packets};
 use shop_platform::partners::{CarrierClient, NotificationClient};
 use shop_platform::service::Service;
 use shop_platform::{database, health_check, process, publisher};
+use tokio_util::sync::CancellationToken;
 
 /// mimalloc saves CPU time, because sea-orm builds each statement from many small allocations.
 #[global_allocator]
@@ -30,13 +31,15 @@ async fn run() -> anyhow::Result<()> {
     let interrupted = "the command was interrupted; run it again";
     match cli.command {
         ShopCommand::Service(command) => {
-            // `open` can wait long for the database, or for the migration of another instance.
-            let result = match shutdown.run_until_cancelled(Box::pin(open(command))).await {
-                Some(Ok((listener, service))) => service.run(listener, shutdown.clone()).await,
-                Some(Err(error)) => Err(error),
-                None => Ok(()),
+            let run = async |stop: CancellationToken| {
+                // `open` can wait long for the database, or for the migration of another instance.
+                let Some(opened) = stop.run_until_cancelled(Box::pin(open(command.clone()))).await else {
+                    return Ok(());
+                };
+                let (listener, service) = opened?;
+                service.run(listener, stop).await
             };
-            process::restart_if_database_unavailable(result, &shutdown).await
+            process::retry_while_database_unavailable(&shutdown, run).await
         }
         ShopCommand::Migrate(args) => {
             let migration =
@@ -54,11 +57,8 @@ async fn open(command: ServiceCommand) -> anyhow::Result<(Listener, Service)> {
     match command {
         ServiceCommand::Serve(args) => {
             let (listener, context) = args.service.connect("orders").await?;
-            let here = format!("http://{}/gateway/callback", listener.local_addr()?);
             let options = OrderServiceOptions {
-                gateway_url: args.gateway_url,
-                gateway_secret: args.gateway_secret,
-                callback_url: args.callback_url.unwrap_or(here),
+                gateway: args.gateway.into(),
                 preset_users: args.preset_users,
                 close_after: Duration::from_secs(args.close_after_seconds),
             };

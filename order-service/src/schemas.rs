@@ -22,7 +22,6 @@ pub static ORDERS: Schema = Schema {
         ("order_items", "order_id"),
         ("idempotency_keys", "user_id"),
         ("payments", "id"),
-        ("callback_nonces", "nonce"),
         ("reconciliation_cursor", "id"),
         ("sales", "id"),
         ("checkback_order", "updated_hour"),

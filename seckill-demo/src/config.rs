@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use shop_platform::arguments::{ListenArgs, ReadinessProbeArgs};
+use shop_platform::arguments::{GatewayArgs, ListenArgs, ReadinessProbeArgs};
 use shop_platform::signature::Secret;
 use shop_simulators::command::SimulatorCommand;
 
@@ -110,7 +110,7 @@ pub enum PrepareCommand {
         #[arg(long)]
         orders_per_second: Option<u32>,
     },
-    /// Add the demo's products to the catalogue.
+    /// Add the demo's products to the catalogue, unless it has them.
     Products {
         /// The address of the order service.
         #[arg(long, default_value = "127.0.0.1:8091")]
@@ -149,6 +149,8 @@ pub struct ReplayArgs {
 pub struct RivalArgs {
     #[arg(long)]
     pub send_in_transaction: bool,
+    #[command(flatten)]
+    pub gateway: GatewayArgs,
     #[command(flatten)]
     pub listen: ListenArgs,
     #[arg(long, env = "DATABASE_URL")]

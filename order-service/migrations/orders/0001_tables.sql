@@ -76,17 +76,25 @@ CREATE TABLE idempotency_keys (
 CREATE INDEX idempotency_keys_created_ms ON idempotency_keys (created_ms);
 
 CREATE TABLE payments (
-    id           VARCHAR(255) NOT NULL,
-    order_id     VARCHAR(255) NOT NULL,
-    amount_minor BIGINT       NOT NULL,
-    currency     VARCHAR(255) NOT NULL,
-    state        VARCHAR(16)  NOT NULL,
-    charge_id    VARCHAR(255),
-    created_ms   BIGINT       NOT NULL,
-    updated_ms   BIGINT       NOT NULL,
+    id              VARCHAR(255) NOT NULL,
+    order_id        VARCHAR(255) NOT NULL,
+    gateway_id      VARCHAR(255) NOT NULL,
+    method          VARCHAR(255) NOT NULL,
+    amount_minor    BIGINT       NOT NULL,
+    currency        VARCHAR(255) NOT NULL,
+    state           VARCHAR(16)  NOT NULL,
+    pays_order      BOOLEAN      NOT NULL,
+    failure         TEXT,
+    refunded_minor  BIGINT       NOT NULL,
+    refund_version  BIGINT       NOT NULL,
+    refund_failures BIGINT       NOT NULL,
+    refund_attempts BIGINT       NOT NULL,
+    created_ms      BIGINT       NOT NULL,
+    updated_ms      BIGINT       NOT NULL,
     PRIMARY KEY (id),
-    UNIQUE (order_id)
+    UNIQUE (gateway_id)
 );
+CREATE INDEX payments_order_id ON payments (order_id);
 -- Each reconciliation looks for the few refunds that are due.
 CREATE INDEX payments_state ON payments (state);
 
@@ -95,13 +103,6 @@ CREATE TABLE reconciliation_cursor (
     since_ms BIGINT NOT NULL,
     PRIMARY KEY (id)
 );
-
-CREATE TABLE callback_nonces (
-    nonce   VARCHAR(255) NOT NULL,
-    seen_ms BIGINT       NOT NULL,
-    PRIMARY KEY (nonce)
-);
-CREATE INDEX callback_nonces_seen_ms ON callback_nonces (seen_ms);
 
 CREATE TABLE sales (
     id               VARCHAR(255) NOT NULL,

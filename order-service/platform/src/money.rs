@@ -9,6 +9,9 @@ pub const MAX_AMOUNT_MINOR: i64 = 1_000_000_000_000;
 /// The limit of a product's units in one order. An unpaid order holds them, so one buyer could otherwise empty the shop.
 pub const MAX_QUANTITY: i64 = 100;
 
+/// The currency of a new product that names none.
+pub const DEFAULT_CURRENCY: &str = "CNY";
+
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum AmountError {
     #[error("{what} must be above zero, got {got}")]
@@ -49,11 +52,6 @@ pub fn check_range(what: &'static str, got: i64, limit: i64) -> Result<(), Amoun
     }
 }
 
-/// The currency of requests that name none.
-pub fn cny() -> String {
-    "CNY".to_owned()
-}
-
 pub fn currency(code: &str) -> Result<(), AmountError> {
     let valid = code.len() == 3 && code.bytes().all(|byte| byte.is_ascii_uppercase());
     if valid { Ok(()) } else { Err(AmountError::Currency(code.to_owned())) }
@@ -69,6 +67,11 @@ pub fn display(amount_minor: i64, currency: &str) -> String {
         0 => format!("{sign}{whole} {currency}"),
         _ => format!("{sign}{whole}.{minor:0width$} {currency}", width = decimals as usize),
     }
+}
+
+/// Returns the whole units of an amount: 12 for `12.34 CNY`, and 1234 for `1234 JPY`.
+pub fn major_units(amount_minor: i64, currency: &str) -> i64 {
+    amount_minor / 10_i64.pow(decimals(currency))
 }
 
 /// The number of decimals that ISO 4217 gives a currency.

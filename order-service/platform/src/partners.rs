@@ -72,7 +72,7 @@ pub struct CarrierClient(ThirdPartyClient);
 
 impl CarrierClient {
     pub fn new(base_url: impl Into<String>, merchant: MerchantKey) -> CarrierClient {
-        CarrierClient(ThirdPartyClient::new("carrier", base_url, merchant))
+        CarrierClient(ThirdPartyClient::new("carrier", base_url, "/parcels", merchant))
     }
 
     /// Hands parcels over. Repeated calls return the same parcels.
@@ -97,7 +97,7 @@ pub struct NotificationClient(ThirdPartyClient);
 
 impl NotificationClient {
     pub fn new(base_url: impl Into<String>, merchant: MerchantKey) -> NotificationClient {
-        NotificationClient(ThirdPartyClient::new("provider of texts", base_url, merchant))
+        NotificationClient(ThirdPartyClient::new("provider of texts", base_url, "/texts", merchant))
     }
 
     pub async fn send(&self, items: Vec<TextMessageRequest>) -> Result<Vec<TextMessageReceipt>, CallError> {

@@ -1,8 +1,7 @@
 //! The common start of all processes of the shop: arguments, logging, the limit of file descriptors, failpoints from
 //! the environment, and a clean stop on signals.
 
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
@@ -17,7 +16,7 @@ use crate::database;
 /// that size.
 const MAX_DESCRIPTORS: u64 = 1 << 16;
 
-/// The delay before a program restarts.
+/// The delay before a service starts again.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 /// Parses the command line and the environment, or exits like [`Parser::parse`]. Neither the help nor an error repeats a
@@ -56,25 +55,24 @@ pub fn shutdown_on_signals() -> std::io::Result<CancellationToken> {
     mq_net::shutdown_on_signals(mq_net::SignalPolicy::AlwaysFinishShutdown)
 }
 
-/// Returns the `result` of a service, unless the service failed because its database was unavailable or read-only. In that case
-/// the program restarts with the same arguments and the same process id, so nothing of the failed start is left.
-pub async fn restart_if_database_unavailable(
-    result: anyhow::Result<()>,
+/// Runs a service until it ends, and starts it again if its database was unavailable or read-only. `run` gets a token that is
+/// cancelled at shutdown, and also when that attempt has failed.
+pub async fn retry_while_database_unavailable(
     shutdown: &CancellationToken,
+    run: impl AsyncFn(CancellationToken) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let is_temporary = |error: &anyhow::Error| database::is_unavailable(error) || database::is_read_only(error);
-    match result {
-        Err(error) if is_temporary(&error) && !shutdown.is_cancelled() => Err(restart(&error).await.into()),
-        result => result,
-    }
-}
-
-/// Returns only if the restart fails.
-async fn restart(error: &anyhow::Error) -> std::io::Error {
-    tracing::warn!("the database became unavailable during startup; restarting the service: {error}");
-    tokio::time::sleep(RESTART_DELAY).await;
-    match std::env::current_exe() {
-        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
-        Err(error) => error,
+    loop {
+        let attempt = shutdown.child_token();
+        let result = run(attempt.clone()).await;
+        attempt.cancel();
+        match result {
+            Err(error) if database::is_unavailable(&error) || database::is_read_only(&error) => {
+                tracing::warn!("the database is unavailable; starting the service again: {error}");
+            }
+            result => return result,
+        }
+        if shutdown.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await.is_none() {
+            return Ok(());
+        }
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! A resent payment can even be handled at the same time as its refund. Both write the order's row, so if they run in
 //! transactions, one waits for the other. The rows do not expire, because an order of any age can be republished.
+//!
+//! Both functions sort by order id. So all batches lock these rows, and the caller's, in the same order, and cannot deadlock.
 
 use std::collections::BTreeSet;
 
@@ -38,12 +40,15 @@ pub async fn record(tx: &impl ConnectionTrait, batch: Vec<Msg<OrderRefund>>) -> 
     let rows = order_ids.into_iter().map(|order_id| ActiveModel::from(Model { order_id, is_refunded: true }));
     let set_flag = OnConflict::column(Column::OrderId).update_column(Column::IsRefunded).to_owned();
     Entity::insert_many(rows).on_conflict(set_flag).exec_without_returning(tx).await?;
-    Ok(events::bodies(batch))
+    let mut refunds = events::bodies(batch);
+    refunds.sort_by(|left, right| left.order_id.cmp(&right.order_id));
+    Ok(refunds)
 }
 
 /// Returns the payments of the orders that have no recorded refund.
 pub async fn exclude_refunded(tx: &impl ConnectionTrait, batch: Vec<Msg<OrderPaid>>) -> Result<Vec<OrderPaid>, DbErr> {
     let mut payments = events::bodies(batch);
+    payments.sort_by(|left, right| left.order_id.cmp(&right.order_id));
     let rows = payments.iter().map(|paid| Model { order_id: paid.order_id.clone(), is_refunded: false }).collect();
     database::insert_missing::<ActiveModel>(tx, rows, Column::OrderId).await?;
     let in_batch = Column::OrderId.is_in(payments.iter().map(|paid| &paid.order_id));

@@ -4,8 +4,6 @@ use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;
 use serde::{Deserialize, Serialize};
 
-use crate::money;
-
 /// The order service's group that turns purchases into orders. Messages that it has not consumed will still become orders.
 pub const PURCHASES_GROUP: &str = "order-service-purchases";
 /// How long before its start a sale gets its gate.
@@ -77,7 +75,7 @@ pub mod sale {
         pub added_units: i64,
         #[sea_orm(extra = "CHECK (left_units >= 0)")]
         pub left_units: i64,
-        /// Whether the product has set `left_units` aside. A sale that is stopped or has ended gives them back.
+        /// Whether the product has set `left_units` aside. A sale that is over gives them back once its queue is empty.
         pub holds_stock: bool,
         /// The number of the newest gate. Purchases of older gates are rejected.
         pub epoch: i64,
@@ -107,8 +105,8 @@ pub struct NewSale {
     /// The product's id in the catalogue. The sale has a price of its own.
     pub product: String,
     pub unit_price_minor: i64,
-    #[serde(default = "money::cny")]
-    pub currency: String,
+    /// Default: the product's currency.
+    pub currency: Option<String>,
     pub units: i64,
     /// The limit of units in one purchase of a user.
     #[serde(default = "one")]
@@ -135,6 +133,10 @@ pub enum SaleStage {
 }
 
 impl SaleStage {
+    pub fn is_over(self) -> bool {
+        matches!(self, SaleStage::Stopped | SaleStage::Ended)
+    }
+
     pub fn at(sale: &sale::Model, now_ms: i64) -> SaleStage {
         let is_past = |time_ms: i64| time_ms <= now_ms;
         let is_near = |time_ms: i64| time_ms - now_ms <= WARM_UP_MS;
@@ -157,6 +159,16 @@ impl SaleStage {
 #[serde(deny_unknown_fields)]
 pub struct StockTopUpRequest {
     pub units: i64,
+}
+
+/// The flash sale's report that a closed gate has no purchases in the queue.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StockReleaseRequest {
+    /// The revision of the sale at which the gate closed.
+    pub revision: i64,
+    /// The units that the gate has given to nobody. If the sale has more left, a purchase is still in the queue.
+    pub left_units: i64,
 }
 
 /// Counted from the rows, so that `sold + reserved + left = initial`.

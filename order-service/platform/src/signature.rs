@@ -1,4 +1,4 @@
-//! Signatures of the payment gateway and of sessions: HMAC-SHA256 over a timestamp, a nonce and a body. Knows no HTTP and no
+//! Signatures of sessions and of requests to partners: HMAC-SHA256 over a timestamp, a nonce and a body. Knows no HTTP and no
 //! tables.
 //!
 //! ```text
@@ -16,9 +16,9 @@ use thiserror::Error;
 /// The largest difference between a signed timestamp and the receiver's clock, in either direction.
 pub const MAX_AGE_SECONDS: i64 = 300;
 
-pub const TIMESTAMP_HEADER: &str = "x-gateway-timestamp";
-pub const NONCE_HEADER: &str = "x-gateway-nonce";
-pub const SIGNATURE_HEADER: &str = "x-gateway-signature";
+pub const TIMESTAMP_HEADER: &str = "x-merchant-timestamp";
+pub const NONCE_HEADER: &str = "x-merchant-nonce";
+pub const SIGNATURE_HEADER: &str = "x-merchant-signature";
 
 const MIN_SECRET_BYTES: usize = 16;
 
@@ -52,11 +52,16 @@ impl Secret {
     }
 
     pub fn sign(&self, timestamp: &str, nonce: &str, body: &[u8]) -> String {
+        format!("v1={}", self.hmac_hex(&[timestamp.as_bytes(), b".", nonce.as_bytes(), b".", body]))
+    }
+
+    /// Returns the HMAC-SHA256 of the concatenated parts, in hexadecimal digits.
+    pub fn hmac_hex(&self, parts: &[&[u8]]) -> String {
         let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes a key of any length");
-        for part in [timestamp.as_bytes(), b".", nonce.as_bytes(), b".", body] {
+        for part in parts {
             mac.update(part);
         }
-        format!("v1={}", hex::encode(mac.finalize().into_bytes()))
+        hex::encode(mac.finalize().into_bytes())
     }
 
     /// Checks who signed the text, and when. The signature comes first, so that a stranger learns nothing about the clock.
@@ -65,9 +70,7 @@ impl Secret {
         if !self.verify(timestamp, nonce, text, signature) {
             return Err(SignatureError::Forged);
         }
-        let sent_s: i64 = timestamp.parse().map_err(|_| SignatureError::Stale)?;
-        let is_fresh = (now_ms / 1000).abs_diff(sent_s) <= MAX_AGE_SECONDS.unsigned_abs();
-        if is_fresh { Ok(()) } else { Err(SignatureError::Stale) }
+        check_age(timestamp, now_ms)
     }
 
     pub fn verify(&self, timestamp: &str, nonce: &str, body: &[u8], signature: &str) -> bool {
@@ -91,6 +94,13 @@ impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(..)")
     }
+}
+
+/// Fails unless the Unix seconds of `timestamp` are within [`MAX_AGE_SECONDS`] of now.
+pub fn check_age(timestamp: &str, now_ms: i64) -> Result<(), SignatureError> {
+    let sent_s: i64 = timestamp.parse().map_err(|_| SignatureError::Stale)?;
+    let is_fresh = (now_ms / 1000).abs_diff(sent_s) <= MAX_AGE_SECONDS.unsigned_abs();
+    if is_fresh { Ok(()) } else { Err(SignatureError::Stale) }
 }
 
 /// Compares secrets in constant time, so that the duration does not reveal where they differ.

@@ -1,19 +1,20 @@
-//! Calls the HTTP interface of a third party: payment gateway, carrier, or the provider of texts. Requests are signed, and each
-//! has a time limit. Knows no orders.
+//! Calls the HTTP interface of the carrier or of the provider of texts. Requests are signed, and each has a
+//! timeout. Knows no orders.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::http::http_client;
 use reqwest::{Client, Method, StatusCode};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use thiserror::Error;
 
 use super::breaker::{self, CircuitBreaker};
 use super::http::MerchantKey;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const _: () = assert!(REQUEST_TIMEOUT.as_secs() < breaker::OPEN_DURATION.as_secs());
+const _: () = assert!(2 * REQUEST_TIMEOUT.as_secs() <= breaker::OPEN_DURATION.as_secs());
+const EMPTY_BATCH: &str = r#"{"items":[]}"#;
 
 #[derive(Debug, Error)]
 pub enum CallError {
@@ -26,11 +27,9 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Returns true if the error counts towards opening the circuit breaker. Status 500 does not, because one bad item
-    /// of a batch can cause it. The consumer finds that item by splitting the batch.
     fn is_outage(&self) -> bool {
         match self {
-            CallError::Rejected { status, .. } => matches!(status.as_u16(), 429 | 502..=504),
+            CallError::Rejected { status, .. } => status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS,
             CallError::NoResponse { .. } | CallError::BreakerOpen { .. } => true,
         }
     }
@@ -41,6 +40,8 @@ pub struct ThirdPartyClient {
     /// For errors, for example `carrier`.
     name: &'static str,
     base_url: String,
+    /// A path that takes a batch.
+    batch_path: &'static str,
     merchant: MerchantKey,
     http: Client,
     pub(crate) breaker: Arc<CircuitBreaker>,
@@ -48,13 +49,18 @@ pub struct ThirdPartyClient {
 
 impl ThirdPartyClient {
     /// `base_url` looks like `http://127.0.0.1:8088`. `merchant` signs the requests.
-    pub fn new(name: &'static str, base_url: impl Into<String>, merchant: MerchantKey) -> ThirdPartyClient {
+    pub fn new(
+        name: &'static str,
+        base_url: impl Into<String>,
+        batch_path: &'static str,
+        merchant: MerchantKey,
+    ) -> ThirdPartyClient {
         let breaker = Arc::new(CircuitBreaker::new(merchant.clock.clone()));
-        ThirdPartyClient { name, base_url: base_url.into(), merchant, http: http_client(), breaker }
+        ThirdPartyClient { name, base_url: base_url.into(), batch_path, merchant, http: http_client(), breaker }
     }
 
     /// Sends a request, or fails at once while the circuit breaker is open.
-    pub async fn call_with_breaker<T: DeserializeOwned>(
+    pub async fn call_with_breaker<T: DeserializeOwned + Sync>(
         &self,
         method: Method,
         target: &str,
@@ -64,7 +70,16 @@ impl ThirdPartyClient {
             return Err(CallError::BreakerOpen { party: self.name });
         }
         let result = self.call(method, target, body).await;
-        self.breaker.record_result(!result.as_ref().is_err_and(CallError::is_outage));
+        let is_outage = match result.as_ref().err() {
+            None => false,
+            // One bad item of a batch can cause this status too. A partner that also fails an empty batch is down.
+            Some(CallError::Rejected { status: StatusCode::INTERNAL_SERVER_ERROR, .. }) => {
+                let probe = self.call::<IgnoredAny>(Method::POST, self.batch_path, EMPTY_BATCH.to_owned()).await;
+                probe.is_err_and(|error| error.is_outage())
+            }
+            Some(error) => error.is_outage(),
+        };
+        self.breaker.record_result(!is_outage);
         result
     }
 

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::gateway::{GatewaySimulator, GatewaySimulatorOptions};
 use crate::partners::{PartnerSimulator, PartnersOptions};
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub enum SimulatorCommand {
     /// Run the simulated payment gateway.
     Gateway(GatewayArgs),
@@ -18,21 +18,30 @@ pub enum SimulatorCommand {
     Partners(PartnersArgs),
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct GatewayArgs {
     #[command(flatten)]
     pub listen: ListenArgs,
     #[arg(long, env = "DATABASE_URL", default_value = "sqlite://gateway.db?mode=rwc")]
     pub database_url: String,
-    /// The key shared with the merchants.
-    #[arg(long, env = "GATEWAY_SECRET")]
-    pub gateway_secret: Secret,
-    /// The token for the totals and for fault injection.
+    /// The secret key with which the merchant calls the API.
+    #[arg(long, env = "GATEWAY_API_KEY")]
+    pub gateway_api_key: Secret,
+    /// The key that signs the webhooks.
+    #[arg(long, env = "GATEWAY_WEBHOOK_SECRET")]
+    pub gateway_webhook_secret: Secret,
+    /// Where the merchant receives webhooks.
+    #[arg(long, env = "WEBHOOK_URL", default_value = "http://127.0.0.1:8091/gateway/webhook")]
+    pub webhook_url: String,
+    /// Where the browsers of buyers reach this process.
+    #[arg(long, env = "PUBLIC_URL", default_value = "http://127.0.0.1:8082")]
+    pub public_url: String,
+    /// The token for the staff's paths and for fault injection.
     #[arg(long, env = "ADMIN_TOKEN")]
     pub admin_token: Option<Secret>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct PartnersArgs {
     #[command(flatten)]
     pub listen: ListenArgs,
@@ -48,19 +57,26 @@ pub struct PartnersArgs {
 
 impl SimulatorCommand {
     pub async fn run(self, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let result = match self {
-            SimulatorCommand::Gateway(args) => gateway(args, shutdown.clone()).await,
-            SimulatorCommand::Partners(args) => partners(args, shutdown.clone()).await,
+        let run = async |stop| match self.clone() {
+            SimulatorCommand::Gateway(args) => gateway(args, stop).await,
+            SimulatorCommand::Partners(args) => partners(args, stop).await,
         };
-        process::restart_if_database_unavailable(result, &shutdown).await
+        process::retry_while_database_unavailable(&shutdown, run).await
     }
 }
 
 async fn gateway(args: GatewayArgs, shutdown: CancellationToken) -> anyhow::Result<()> {
     let listener = args.listen.bind().await?;
     let db = database::connect(&args.database_url).await?;
-    let GatewayArgs { gateway_secret: secret, admin_token, .. } = args;
-    let options = GatewaySimulatorOptions { db, clock: Clock::system(), secret, admin_token };
+    let options = GatewaySimulatorOptions {
+        db,
+        clock: Clock::system(),
+        api_key: args.gateway_api_key,
+        webhook_secret: args.gateway_webhook_secret,
+        webhook_url: args.webhook_url,
+        public_url: args.public_url,
+        admin_token: args.admin_token,
+    };
     GatewaySimulator::open(options).await?.run(listener, shutdown).await
 }
 

@@ -78,6 +78,7 @@ impl NoticeSender {
             let receipt = receipts.iter().find(|receipt| receipt.key == row.key);
             row.sent_ms = receipt.with_context(|| format!("the provider did not confirm text {}", row.key))?.sent_ms;
         }
+        rows.sort_by(|left, right| left.key.cmp(&right.key));
         Ok(database::insert_missing::<ActiveModel>(&self.db, rows, Column::Key).await?)
     }
 }

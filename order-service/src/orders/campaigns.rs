@@ -4,7 +4,7 @@
 use sea_orm::{
     ColumnTrait, Condition, DatabaseTransaction, DbErr, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder, Select,
 };
-use shop_platform::sales::{NewSale, SaleStage};
+use shop_platform::sales::{NewSale, SaleStage, StockReleaseRequest};
 use shop_platform::{access, database, money};
 
 use super::sales::{self, MAX_UNITS, SaleError, SaleStore};
@@ -68,7 +68,7 @@ impl SaleStore {
         .await
     }
 
-    /// Closes the sale until somebody starts it again. Orders stay, and the product gets the other units back.
+    /// Closes the sale until somebody starts it again. Its units stay set aside until [`Self::release`].
     pub async fn stop(&self, id: &str) -> Result<Model, SaleError> {
         self.change(id, |sale, now_ms| (sale.started_ms, Some(sale.stopped_ms.unwrap_or(now_ms)))).await
     }
@@ -85,20 +85,29 @@ impl SaleStore {
         if (started_ms, stopped_ms) == (before.started_ms, before.stopped_ms) {
             return Ok(before);
         }
-        commit_change(
-            tx,
-            &before,
-            Model { started_ms, stopped_ms, holds_stock: stopped_ms.is_none(), ..before.clone() },
-        )
-        .await
+        // A sale that never had a gate has admitted nobody.
+        let holds_stock = stopped_ms.is_none() || (before.holds_stock && before.epoch > 0);
+        commit_change(tx, &before, Model { started_ms, stopped_ms, holds_stock, ..before.clone() }).await
     }
 
-    /// Gives the units that ended sales have left back to their products.
-    pub async fn release_ended(&self) -> Result<(), SaleError> {
-        let ended = Entity::find().filter(Column::HoldsStock.eq(true)).filter(Column::EndsMs.lte(self.clock.now_ms()));
-        for sale in ended.all(&self.db).await? {
-            let (tx, before) = self.begin_change(&sale.id).await?;
-            commit_change(tx, &before, Model { holds_stock: false, ..before.clone() }).await?;
+    /// Gives the units of a sale that is over back to its product. Changes nothing while the queue has purchases that the gate
+    /// admitted, because other orders could take their units.
+    pub async fn release(&self, id: &str, gate: StockReleaseRequest) -> Result<Model, SaleError> {
+        let (tx, before) = self.begin_change(id).await?;
+        let is_drained = gate.revision == before.revision && gate.left_units >= before.left_units;
+        if !before.holds_stock || !is_drained || !SaleStage::at(&before, self.clock.now_ms()).is_over() {
+            return Ok(before);
+        }
+        commit_change(tx, &before, Model { holds_stock: false, ..before.clone() }).await
+    }
+
+    /// Releases the sales that have been over for a day. The flash sale no longer lists them, so it never will.
+    pub async fn release_expired(&self) -> Result<(), SaleError> {
+        let since_ms = self.clock.now_ms() - LISTED_AFTER_END_MS;
+        let is_expired = Condition::any().add(Column::EndsMs.lte(since_ms)).add(Column::StoppedMs.lte(since_ms));
+        for sale in Entity::find().filter(Column::HoldsStock.eq(true)).filter(is_expired).all(&self.db).await? {
+            tracing::warn!(sale.id, "the flash sale has not released this sale's units within a day; releasing them");
+            self.release(&sale.id, StockReleaseRequest { revision: sale.revision, left_units: i64::MAX }).await?;
         }
         Ok(())
     }

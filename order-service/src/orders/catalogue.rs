@@ -3,16 +3,16 @@
 use std::collections::HashMap;
 
 use schemars::JsonSchema;
-use sea_orm::sea_query::OnConflict;
 use sea_orm::{
-    ColumnTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder, QuerySelect, Select,
+    ActiveModelTrait, ColumnTrait, DatabaseConnection, DbErr, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder,
+    QuerySelect, Select,
 };
 use serde::{Deserialize, Serialize};
-use shop_platform::access;
 use shop_platform::money::{self, AmountError};
+use shop_platform::{access, database};
 use thiserror::Error;
 
-use super::tables::product::{Column, Entity, Model};
+use super::tables::product::{ActiveModel, Column, Entity, Model};
 
 /// A list of products for people. A larger catalogue needs a search.
 const LIST_LIMIT: u64 = 200;
@@ -26,8 +26,8 @@ const MAX_TOTAL_UNITS: i64 = 1_000_000_000_000;
 pub struct NewProduct {
     pub name: String,
     pub price_minor: i64,
-    #[serde(default = "money::cny")]
-    pub currency: String,
+    /// Default: the currency that the product has, or CNY for a new product.
+    pub currency: Option<String>,
     /// All units that the shop has ever stocked, including the sold ones.
     pub total_units: i64,
 }
@@ -38,6 +38,14 @@ pub enum ProductError {
     Id,
     #[error("a product's name has 1 to {MAX_NAME_CHARS} characters")]
     Name,
+    #[error("total_units must be from 0 to {MAX_TOTAL_UNITS}")]
+    TotalUnits,
+    #[error(
+        "orders and flash sales have {0} units of this product: stop its sales, or set total_units to at least {0}"
+    )]
+    UnitsInUse(i64),
+    #[error("the catalogue has no product {0:?}")]
+    Unknown(String),
     #[error(transparent)]
     Amount(#[from] AmountError),
     #[error(transparent)]
@@ -54,7 +62,7 @@ impl Catalogue {
         Catalogue { db }
     }
 
-    /// Adds the product, or changes it. Orders keep their units, and the price at which they were placed.
+    /// Adds the product, or changes it. Orders and sales keep their units and their prices.
     pub async fn put(&self, id: &str, new: NewProduct) -> Result<Model, ProductError> {
         if !access::is_valid_id(id) {
             return Err(ProductError::Id);
@@ -63,15 +71,36 @@ impl Catalogue {
             return Err(ProductError::Name);
         }
         money::check_range("price_minor", new.price_minor, money::MAX_AMOUNT_MINOR)?;
-        money::check_range("total_units", new.total_units, MAX_TOTAL_UNITS)?;
-        money::currency(&new.currency)?;
+        if !(0..=MAX_TOTAL_UNITS).contains(&new.total_units) {
+            return Err(ProductError::TotalUnits);
+        }
+        new.currency.as_deref().map_or(Ok(()), money::currency)?;
         let NewProduct { name, price_minor, currency, total_units } = new;
-        let product = Model { id: id.to_owned(), name, price_minor, currency, total_units, ordered_units: 0 };
-        let mut replaces = OnConflict::column(Column::Id);
-        replaces.update_columns([Column::Name, Column::PriceMinor, Column::Currency, Column::TotalUnits]);
-        Entity::insert(product.into_active_model()).on_conflict(replaces).exec_without_returning(&self.db).await?;
-        let stored = Entity::find_by_id(id.to_owned()).one(&self.db).await?;
-        Ok(stored.ok_or_else(|| DbErr::RecordNotFound(id.to_owned()))?)
+        let mut product = Model {
+            id: id.to_owned(),
+            name,
+            price_minor,
+            currency: currency.as_deref().unwrap_or(money::DEFAULT_CURRENCY).to_owned(),
+            total_units,
+            ordered_units: 0,
+        };
+        let tx = database::begin(&self.db).await?;
+        database::insert_missing::<ActiveModel>(&tx, vec![product.clone()], Column::Id).await?;
+        let stored = Entity::find_by_id(id).lock_exclusive().one(&tx).await?;
+        let stored = stored.ok_or_else(|| DbErr::RecordNotFound(id.to_owned()))?;
+        if total_units < stored.ordered_units {
+            return Err(ProductError::UnitsInUse(stored.ordered_units));
+        }
+        product.ordered_units = stored.ordered_units;
+        product.currency = currency.unwrap_or(stored.currency);
+        let update = Entity::update_many().set(product.clone().into_active_model().reset_all());
+        update.filter(Column::Id.eq(id)).exec(&tx).await?;
+        tx.commit().await?;
+        Ok(product)
+    }
+
+    pub async fn get(&self, id: &str) -> Result<Model, ProductError> {
+        Entity::find_by_id(id).one(&self.db).await?.ok_or_else(|| ProductError::Unknown(id.to_owned()))
     }
 
     pub async fn list(&self) -> Result<Vec<Model>, DbErr> {

@@ -17,6 +17,5 @@ pub(super) struct OrderContext {
     /// A read that lets a handler drop its message uses the producer too, because `db` may lead to a demoted primary.
     pub(super) txn: TxnProducer<DatabaseConnection>,
     pub(super) gateway: GatewayClient,
-    pub(super) callback_url: String,
     pub(super) close_after: Duration,
 }

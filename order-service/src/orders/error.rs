@@ -3,11 +3,10 @@
 use axum::http::StatusCode;
 use sea_orm::DbErr;
 use shop_platform::database::DatabaseFault;
+use shop_platform::gateway::GatewayError;
 use shop_platform::http::Problem;
 use shop_platform::money::AmountError;
 use shop_platform::publisher::PublishError;
-use shop_platform::signature::SignatureError;
-use shop_platform::third_party::CallError;
 use thiserror::Error;
 use txn_sdk::{CommitError, TxnError};
 
@@ -41,38 +40,36 @@ pub enum OrderError {
     CouponUsed(String),
     #[error("the order is {0}: only an unpaid order can be paid")]
     NotPayable(OrderState),
-    #[error("the gateway has cancelled or refunded this order's payment: place a new order")]
-    PaymentEnded,
+    #[error("method must have 1 to 64 printable ASCII characters without spaces")]
+    InvalidMethod,
+    #[error("the gateway does not take this payment: {0}")]
+    PaymentRejected(String),
+    #[error("{0} Nothing was charged, and you can pay again.")]
+    Declined(String),
+    #[error("the payment was cancelled meanwhile, and nothing was charged")]
+    PaymentCancelled,
+    #[error("{0} payments of this order have failed: place a new order")]
+    TooManyPayments(usize),
+    #[error("the bank is processing a payment of this order: try again when it has decided")]
+    PaymentUnderWay,
+    #[error("order {0} has no failed refund")]
+    NoFailedRefund(String),
     #[error("the order is paid: request a refund instead")]
     AlreadyPaid,
     #[error("the order is {0}: only a shipped order can be completed or sent back")]
     NotShipped(OrderState),
-    #[error("the order is {0}: only a paid order can be refunded, and a shipped one must be sent back first")]
+    #[error(
+        "the order is {0}: only a paid order can be refunded, and a shipped one needs POST /orders/{{id}}/return-request"
+    )]
     NotRefundable(OrderState),
     #[error("the order is {0}: only a closed order can be removed")]
     NotClosed(OrderState),
     #[error("the order belongs to a flash sale, which gives each user one order: it stays")]
     OrderOfSale,
-    #[error("this callback was received before")]
-    ReplayedCallback,
-    #[error("no payment {pay_id} of order {order_id}")]
-    UnknownPayment { pay_id: String, order_id: String },
-    #[error("amount mismatch for payment {pay_id}: expected {expected}, got {got}")]
-    WrongAmount { pay_id: String, expected: i64, got: i64 },
-    #[error("currency mismatch for payment {pay_id}: expected {expected}, got {got:?}")]
-    WrongCurrency { pay_id: String, expected: String, got: String },
-    #[error("charge_id must have 1 to 64 printable ASCII characters without spaces")]
-    InvalidChargeId,
-    #[error("payment {0} was settled by another charge")]
-    AnotherCharge(String),
-    #[error("payment {0} is refunded here, but the gateway says that it still has the money")]
-    NotReturned(String),
     #[error(transparent)]
     Amount(#[from] AmountError),
     #[error(transparent)]
-    Signature(#[from] SignatureError),
-    #[error(transparent)]
-    Gateway(#[from] CallError),
+    Gateway(#[from] GatewayError),
     #[error(transparent)]
     Publish(PublishError),
     #[error(transparent)]
@@ -107,22 +104,20 @@ impl From<OrderError> for Problem {
             OrderError::CouponCurrency { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_coupon"),
             OrderError::CouponUsed(..) => (StatusCode::CONFLICT, "coupon_used"),
             OrderError::NotPayable(..) => (StatusCode::CONFLICT, "not_payable"),
-            OrderError::PaymentEnded => (StatusCode::CONFLICT, "not_payable"),
+            OrderError::InvalidMethod | OrderError::PaymentRejected(..) => {
+                (StatusCode::UNPROCESSABLE_ENTITY, "payment_rejected")
+            }
+            OrderError::Declined(..) => (StatusCode::PAYMENT_REQUIRED, "payment_declined"),
+            OrderError::PaymentCancelled => (StatusCode::CONFLICT, "payment_cancelled"),
+            OrderError::TooManyPayments(..) => (StatusCode::CONFLICT, "too_many_payments"),
+            OrderError::PaymentUnderWay => (StatusCode::CONFLICT, "payment_under_way"),
+            OrderError::NoFailedRefund(..) => (StatusCode::CONFLICT, "no_failed_refund"),
             OrderError::AlreadyPaid => (StatusCode::CONFLICT, "already_paid"),
             OrderError::NotShipped(..) => (StatusCode::CONFLICT, "not_shipped"),
-            OrderError::NotRefundable(..) => (StatusCode::CONFLICT, "not_paid"),
+            OrderError::NotRefundable(..) => (StatusCode::CONFLICT, "not_refundable"),
             OrderError::NotClosed(..) => (StatusCode::CONFLICT, "not_closed"),
             OrderError::OrderOfSale => (StatusCode::CONFLICT, "order_of_sale"),
-            OrderError::ReplayedCallback => (StatusCode::CONFLICT, "replayed_callback"),
-            OrderError::UnknownPayment { .. } => (StatusCode::NOT_FOUND, "unknown_order"),
-            OrderError::WrongAmount { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "wrong_amount"),
-            OrderError::WrongCurrency { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "wrong_currency"),
-            OrderError::InvalidChargeId => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_charge_id"),
-            OrderError::AnotherCharge(..) => (StatusCode::CONFLICT, "settled_by_another_charge"),
-            OrderError::NotReturned(..) => (StatusCode::CONFLICT, "not_returned"),
             OrderError::Amount(..) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
-            OrderError::Signature(SignatureError::Forged) => (StatusCode::UNAUTHORIZED, "forged_callback"),
-            OrderError::Signature(SignatureError::Stale) => (StatusCode::UNAUTHORIZED, "stale_callback"),
             OrderError::Publish(PublishError::InDoubt) => (StatusCode::SERVICE_UNAVAILABLE, "in_doubt"),
             OrderError::Publish(PublishError::Queue(cause)) => {
                 let detail = "nothing was changed, because the queue does not respond; try again";

@@ -1,7 +1,6 @@
 //! The order service: catalogue, stock, logins, orders and their payments, coupons, and the orders of flash sales. `workflow` says
 //! which state an order may go to. `routes` only translates requests.
 
-pub mod callbacks;
 mod campaigns;
 pub mod catalogue;
 mod closer;
@@ -24,8 +23,10 @@ pub mod removal;
 pub mod routes;
 pub mod sales;
 pub mod service;
+mod settlement;
 mod shipping;
 pub mod stock;
 pub mod tables;
 pub mod users;
+mod webhooks;
 pub mod workflow;

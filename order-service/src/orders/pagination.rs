@@ -3,7 +3,8 @@
 
 use schemars::JsonSchema;
 use sea_orm::{
-    ColumnTrait, DatabaseConnection, DbErr, EntityTrait, QueryFilter, QueryOrder, QuerySelect, QueryTrait, Select,
+    ColumnTrait, Condition, DatabaseConnection, DbErr, EntityTrait, QueryFilter, QueryOrder, QuerySelect, QueryTrait,
+    Select,
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,12 @@ pub(super) struct PageCursor {
 pub(super) struct OrderFilter {
     /// Lists only the orders in this state.
     state: Option<OrderState>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct RefundFilter {
+    /// Lists only the payments in this state, for example `refund_failed`.
+    state: Option<PaymentState>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -46,10 +53,19 @@ pub(super) async fn payments(db: &DatabaseConnection, cursor: PageCursor) -> Res
     Ok(Page::from_rows(rows, |payment| &payment.id))
 }
 
-/// Lists the payments whose money goes back, or is back.
-pub(super) async fn refunds(db: &DatabaseConnection, cursor: PageCursor) -> Result<Page<payment::Model>, DbErr> {
-    let is_refund = payment::Column::State.is_in([PaymentState::RefundDue, PaymentState::Refunded]);
-    let rows = cursor.narrow(payment::Entity::find().filter(is_refund), payment::Column::Id).all(db).await?;
+/// Lists the payments whose money goes back or is back, in part or in full, and those with a failed refund.
+pub(super) async fn refunds(
+    db: &DatabaseConnection,
+    filter: RefundFilter,
+    cursor: PageCursor,
+) -> Result<Page<payment::Model>, DbErr> {
+    let is_refund = Condition::any()
+        .add(payment::Column::State.is_in([PaymentState::RefundDue, PaymentState::RefundFailed, PaymentState::Repaid]))
+        .add(payment::Column::RefundedMinor.gt(0))
+        .add(payment::Column::RefundFailures.gt(0));
+    let refunds = payment::Entity::find().filter(is_refund);
+    let refunds = refunds.apply_if(filter.state, |all, state| all.filter(payment::Column::State.eq(state)));
+    let rows = cursor.narrow(refunds, payment::Column::Id).all(db).await?;
     Ok(Page::from_rows(rows, |payment| &payment.id))
 }
 

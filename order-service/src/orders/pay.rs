@@ -2,39 +2,30 @@
 //! `red_packets/mod.rs` consumes it.
 
 use shop_platform::events::ReservationOutcome;
-use shop_platform::gateway::ChargeReport;
+use shop_platform::gateway::PaymentReport;
 
 use super::context::OrderContext;
 use super::error::OrderError;
-use super::tables::PaymentState;
 use super::workflow::{self, OrderTransition};
-use super::{callbacks, messages, payment_rows, reader};
+use super::{messages, payment_rows, reader};
 
-/// Returns false, without a change, unless the order is unpaid and the charge matches its payment. `nonce` belongs to the
-/// callback that reported the charge.
-pub(super) async fn pay(
-    context: &OrderContext,
-    charge: &ChargeReport,
-    nonce: Option<&str>,
-) -> Result<bool, OrderError> {
+/// Returns false, without a change, unless the order is unpaid and the charge matches one of its payments.
+pub(super) async fn pay(context: &OrderContext, order_id: &str, charge: &PaymentReport) -> Result<bool, OrderError> {
     let now_ms = context.clock.now_ms();
     let mut tx = context.txn.begin().await?;
 
-    // Both updates are conditional, so only one of several callbacks and closes wins.
-    let is_paid = workflow::apply(&tx, &charge.order_id, OrderTransition::Pay, now_ms).await?
-        && payment_rows::record_charge(&tx, charge, PaymentState::Paid, now_ms).await?;
+    // Both updates are conditional, so only one of several webhooks and closes wins.
+    let is_paid = workflow::apply(&tx, order_id, OrderTransition::Pay, now_ms).await?
+        && payment_rows::mark_paid(&tx, order_id, charge, now_ms).await?;
     if !is_paid {
         tx.rollback().await;
         return Ok(false);
     }
-    if let Some(nonce) = nonce {
-        callbacks::spend_nonce(&tx, nonce, now_ms).await?;
-    }
 
-    let order = reader::read(&tx, &charge.order_id).await?;
+    let order = reader::read(&tx, order_id).await?;
     tx.publish(messages::paid(&order, now_ms))?;
     if let Some(sale_id) = &order.row.sale_id {
-        tx.publish(messages::reservation_end(sale_id, &order.row.id, ReservationOutcome::Sold))?;
+        tx.publish(messages::reservation_end(sale_id, order_id, ReservationOutcome::Sold))?;
     }
     tx.commit().await?;
     Ok(true)

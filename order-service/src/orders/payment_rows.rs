@@ -1,65 +1,98 @@
-//! The rows of payments, and the conditional updates that change their state.
+//! The rows of payments, and the conditional updates that change their state. A transaction locks an order before its payments.
 
-use std::collections::HashMap;
-
-use sea_orm::sea_query::Expr;
-use sea_orm::{ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QueryOrder, QuerySelect};
-use shop_platform::gateway::ChargeReport;
+use sea_orm::sea_query::{self, Expr};
+use sea_orm::{
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DbErr, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder,
+    QuerySelect, Select,
+};
+use shop_platform::gateway::PaymentReport;
 
 use super::tables::PaymentState;
 use super::tables::payment::{Column, Entity, Model};
 
-/// Returns the payments of these orders, by the ids of the orders.
-pub(super) async fn for_orders(
-    db: &impl ConnectionTrait,
-    order_ids: Vec<String>,
-) -> Result<HashMap<String, Model>, DbErr> {
-    let payments = Entity::find().filter(Column::OrderId.is_in(order_ids)).all(db).await?;
-    Ok(payments.into_iter().map(|payment| (payment.order_id.clone(), payment)).collect())
+/// Returns the payments of an order, oldest first.
+pub(super) async fn for_order(db: &impl ConnectionTrait, order_id: &str) -> Result<Vec<Model>, DbErr> {
+    Entity::find().filter(Column::OrderId.eq(order_id)).order_by_asc(Column::Id).all(db).await
 }
 
-pub(super) async fn for_order(db: &impl ConnectionTrait, order_id: &str) -> Result<Option<Model>, DbErr> {
-    Entity::find().filter(Column::OrderId.eq(order_id)).one(db).await
+/// Selects the payments of these orders that are in this state.
+pub(super) fn in_state(order_ids: Vec<String>, state: PaymentState) -> Select<Entity> {
+    Entity::find().filter(Column::OrderId.is_in(order_ids)).filter(Column::State.eq(state))
 }
 
-/// Moves a payment that was only started. Returns false, without a change, if another request was faster or the
-/// charge has other terms.
-pub(super) async fn record_charge(
-    db: &impl ConnectionTrait,
-    charge: &ChargeReport,
-    to: PaymentState,
+pub(super) fn by_gateway_ids(ids: &[String]) -> Select<Entity> {
+    Entity::find().filter(Column::GatewayId.is_in(ids))
+}
+
+/// Writes a payment that the transaction has locked.
+pub(super) async fn save(tx: &impl ConnectionTrait, payment: Model) -> Result<(), DbErr> {
+    let this = Column::Id.eq(&payment.id);
+    Entity::update_many().set(payment.into_active_model().reset_all()).filter(this).exec(tx).await.map(drop)
+}
+
+/// Returns false, without a change, if the charge was recorded before or has other terms than its payment.
+pub(super) async fn mark_paid(
+    tx: &impl ConnectionTrait,
+    order_id: &str,
+    charge: &PaymentReport,
     now_ms: i64,
 ) -> Result<bool, DbErr> {
     let moved = Entity::update_many()
-        .col_expr(Column::State, Expr::value(to))
-        .col_expr(Column::ChargeId, Expr::value(charge.charge_id.clone()))
+        .col_expr(Column::State, Expr::value(PaymentState::Paid))
+        .col_expr(Column::PaysOrder, Expr::value(true))
+        .col_expr(Column::Failure, Expr::value(None::<String>))
         .col_expr(Column::UpdatedMs, Expr::value(now_ms))
-        .filter(Column::Id.eq(&charge.pay_id))
-        .filter(Column::OrderId.eq(&charge.order_id))
+        .filter(Column::GatewayId.eq(&charge.id))
+        .filter(Column::OrderId.eq(order_id))
         .filter(Column::AmountMinor.eq(charge.amount_minor))
         .filter(Column::Currency.eq(&charge.currency))
-        .filter(Column::State.eq(PaymentState::Started))
-        .exec(db)
+        .filter(Column::State.is_in(PaymentState::UNCHARGED))
+        .exec(tx)
         .await?;
     Ok(moved.rows_affected == 1)
 }
 
-/// Moves a payment from one of the states. Returns false, without a change, if it is in another one.
-pub(super) async fn change(
-    db: &impl ConnectionTrait,
+/// Makes a new refund due for the order's payments that are in this state. Returns false if there are none.
+pub(super) async fn mark_refund_due(
+    tx: &impl ConnectionTrait,
     order_id: &str,
-    from: &[PaymentState],
-    to: PaymentState,
+    from: PaymentState,
     now_ms: i64,
 ) -> Result<bool, DbErr> {
     let moved = Entity::update_many()
-        .col_expr(Column::State, Expr::value(to))
+        .col_expr(Column::State, Expr::value(PaymentState::RefundDue))
+        .col_expr(Column::RefundAttempts, sea_query::ExprTrait::add(Expr::col(Column::RefundAttempts), 1))
+        .col_expr(Column::Failure, Expr::value(None::<String>))
         .col_expr(Column::UpdatedMs, Expr::value(now_ms))
         .filter(Column::OrderId.eq(order_id))
-        .filter(Column::State.is_in(from.iter().copied()))
-        .exec(db)
+        .filter(Column::State.eq(from))
+        .exec(tx)
         .await?;
-    Ok(moved.rows_affected == 1)
+    Ok(moved.rows_affected > 0)
+}
+
+/// Records that the gateway has rejected the refund, unless the payment has changed since it was read.
+pub(super) async fn mark_refund_failed(
+    tx: &impl ConnectionTrait,
+    payment: &Model,
+    reason: &str,
+    now_ms: i64,
+) -> Result<(), DbErr> {
+    let update = Entity::update_many()
+        .col_expr(Column::State, Expr::value(PaymentState::RefundFailed))
+        .col_expr(Column::Failure, Expr::value(reason))
+        .col_expr(Column::UpdatedMs, Expr::value(now_ms))
+        .filter(Column::Id.eq(&payment.id))
+        .filter(Column::State.eq(PaymentState::RefundDue))
+        .filter(Column::RefundAttempts.eq(payment.refund_attempts));
+    update.exec(tx).await.map(drop)
+}
+
+/// Notes that the due refunds of these orders have a new timer.
+pub(super) async fn touch_due(tx: &impl ConnectionTrait, order_ids: Vec<String>, now_ms: i64) -> Result<(), DbErr> {
+    let update = Entity::update_many().col_expr(Column::UpdatedMs, Expr::value(now_ms));
+    let due = update.filter(Column::OrderId.is_in(order_ids)).filter(Column::State.eq(PaymentState::RefundDue));
+    due.exec(tx).await.map(drop)
 }
 
 /// Returns payments whose refund is due since this time or longer, oldest first.

@@ -1,135 +1,144 @@
-//! Starts payments at the gateway, and acts on its reports of charges and refunds. Knows no signatures.
+//! Starts payments. Each attempt to pay an order is a payment of its own, and an order has at most one open payment.
+//!
+//! A payment is created at the gateway, then stored, and only then confirmed. So the shop has a row for every payment that can
+//! charge the buyer, wherever the process dies.
 
-use reqwest::StatusCode;
 use schemars::JsonSchema;
-use sea_orm::DbBackend;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use shop_platform::access::is_valid_id;
 use shop_platform::database;
-use shop_platform::gateway::{ChargeReport, ChargeRequest};
-use shop_platform::third_party::CallError;
-use uuid::Uuid;
+use shop_platform::gateway::{GatewayError, NewPayment, PaymentReport, PaymentStatus, RefundTotals};
 
 use super::context::OrderContext;
 use super::error::OrderError;
-use super::pay::pay;
 use super::tables::payment::{ActiveModel, Model};
 use super::tables::{OrderState, PaymentState, order};
-use super::{payment_rows, reader, refunds};
+use super::{payment_rows, reader, settlement};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum SettlementResult {
-    /// This report paid the order.
-    Paid,
-    /// An earlier report took effect, so this one has none.
-    AlreadyProcessed,
-    /// The order was closed before the charge, so the charge is refunded.
-    RefundDue,
-    /// The gateway has returned the money.
-    Refunded,
+/// The limit of payments of one order. It keeps a thief from trying stolen cards on it.
+const MAX_ATTEMPTS: usize = 10;
+
+/// How a buyer wants to pay.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PaymentRequest {
+    /// The gateway's id of the buyer's card, such as `pm_card_visa`, or a kind of wallet, such as `alipay`.
+    method: String,
+    /// Where the gateway's page sends the buyer afterwards. Wallets and cards with 3-D Secure need it.
+    return_url: Option<String>,
 }
 
-/// Requests a charge for the order. A repeated request continues the same payment, so nobody is charged twice.
-pub(super) async fn start(context: &OrderContext, user_id: &str, order_id: &str) -> Result<Model, OrderError> {
+/// A payment that has started. The order is paid once the gateway reports the charge.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct PaymentResponse {
+    /// The gateway's id of the payment.
+    gateway_id: String,
+    /// The gateway's page on which the buyer approves the payment. `null` if the payment needs no approval.
+    redirect_url: Option<String>,
+}
+
+/// Starts a payment. A repeated request continues the open one, and another method cancels it, so nobody is charged twice.
+pub(super) async fn start(
+    context: &OrderContext,
+    user_id: &str,
+    order_id: &str,
+    request: PaymentRequest,
+) -> Result<PaymentResponse, OrderError> {
     let order = reader::read_own_row(&context.db, user_id, order_id).await?;
-    if order.state != OrderState::Created {
-        return Err(OrderError::NotPayable(order.state));
+    require_unpaid(&order)?;
+    if !is_valid_id(&request.method) {
+        return Err(OrderError::InvalidMethod);
     }
-    let payment = create_or_find(context, order).await?;
-    if payment.state == PaymentState::Refunded {
-        return Err(OrderError::PaymentEnded);
-    }
-    let Model { id: pay_id, order_id, amount_minor, currency, .. } = payment.clone();
-    let callback_url = context.callback_url.clone();
-    match context.gateway.charge(&ChargeRequest { pay_id, order_id, amount_minor, currency, callback_url }).await {
-        Ok(_) => Ok(payment),
-        Err(CallError::Rejected { status: StatusCode::CONFLICT, .. }) => Err(OrderError::PaymentEnded),
-        Err(error) => Err(error.into()),
-    }
-}
-
-async fn create_or_find(context: &OrderContext, order: order::Model) -> Result<Model, OrderError> {
-    let now_ms = context.clock.now_ms();
-    let payment = Model {
-        id: Uuid::now_v7().to_string(),
-        order_id: order.id,
-        amount_minor: order.amount_minor,
-        currency: order.currency,
-        state: PaymentState::Started,
-        charge_id: None,
-        created_ms: now_ms,
-        updated_ms: now_ms,
-    };
-    match insert(context, payment.clone()).await {
-        Err(OrderError::Database(error)) if database::is_duplicate(&error) => {
-            Ok(payment_rows::for_order(&context.db, &payment.order_id).await?.ok_or(error)?)
+    let earlier = payment_rows::for_order(&context.db, order_id).await?;
+    let mut unconfirmed = None;
+    if let Some(open) = earlier.iter().find(|payment| payment.state == PaymentState::Started) {
+        let report = if open.method == request.method {
+            context.gateway.payment(&open.gateway_id).await?
+        } else {
+            cancel(context, open).await?
+        };
+        match report.status {
+            PaymentStatus::Unconfirmed => unconfirmed = Some(report.id),
+            PaymentStatus::Declined { .. } | PaymentStatus::Cancelled => {
+                settlement::settle(context, &report).await?;
+            }
+            _ => return respond(context, report).await,
         }
-        inserted => inserted.map(|()| payment),
+    }
+    let gateway_id = match unconfirmed {
+        Some(gateway_id) => gateway_id,
+        None => create(context, &order, &request.method, earlier.len()).await?,
+    };
+    respond(context, context.gateway.confirm(&gateway_id, request.return_url.as_deref()).await?).await
+}
+
+/// Cancels a payment unless it is too late, and returns its state. One that the gateway does not know counts as cancelled, so
+/// that its order can end. If it is charged after all, that charge is refunded.
+pub(super) async fn cancel(context: &OrderContext, payment: &Model) -> Result<PaymentReport, GatewayError> {
+    match context.gateway.cancel(&payment.gateway_id).await {
+        Err(GatewayError::Rejected(reason)) => {
+            tracing::error!(
+                payment.gateway_id,
+                reason,
+                "the gateway does not know this payment; has its account changed?"
+            );
+            Ok(PaymentReport {
+                id: payment.gateway_id.clone(),
+                order_id: Some(payment.order_id.clone()),
+                amount_minor: payment.amount_minor,
+                currency: payment.currency.clone(),
+                status: PaymentStatus::Cancelled,
+                refunds: RefundTotals::default(),
+            })
+        }
+        result => result,
     }
 }
 
-async fn insert(context: &OrderContext, payment: Model) -> Result<(), OrderError> {
-    if context.db.get_database_backend() != DbBackend::Sqlite {
-        return Ok(database::insert_all::<ActiveModel>(&context.db, vec![payment]).await?);
+fn require_unpaid(order: &order::Model) -> Result<(), OrderError> {
+    if order.state == OrderState::Created { Ok(()) } else { Err(OrderError::NotPayable(order.state)) }
+}
+
+/// Creates and stores a payment, and returns its id at the gateway. If a concurrent request was faster, returns the id of that one.
+async fn create(
+    context: &OrderContext,
+    order: &order::Model,
+    method: &str,
+    attempt: usize,
+) -> Result<String, OrderError> {
+    if attempt >= MAX_ATTEMPTS {
+        return Err(OrderError::TooManyPayments(MAX_ATTEMPTS));
     }
-    // This transaction only serves to join the queue of SQLite's writers: see `OrderContext::txn`.
+    let new = NewPayment { order_id: &order.id, amount_minor: order.amount_minor, currency: &order.currency, method };
+    let gateway_id = match context.gateway.create(new, &format!("{}-{attempt}-{method}", order.id)).await {
+        Err(GatewayError::Rejected(reason)) => return Err(OrderError::PaymentRejected(reason)),
+        created => created?,
+    };
+
+    // The closer takes the same lock. So it either finds this payment and cancels it, or has closed the order already.
     let tx = context.txn.begin().await?;
+    require_unpaid(&reader::lock(&tx, &order.id).await?)?;
+    let mut stored = payment_rows::for_order(&tx, &order.id).await?.into_iter();
+    if let Some(other) = stored.find(|other| other.state == PaymentState::Started || other.gateway_id == gateway_id) {
+        tx.rollback().await;
+        return Ok(other.gateway_id);
+    }
+    let payment = Model::started(order, gateway_id.clone(), method.to_owned(), context.clock.now_ms());
     database::insert_all::<ActiveModel>(&tx, vec![payment]).await?;
     tx.commit().await?;
-    Ok(())
+    Ok(gateway_id)
 }
 
-/// Acts on the gateway's report. After `Ok` the gateway need not report it again. Only the result `Paid` spends the nonce.
-pub(super) async fn settle(
-    context: &OrderContext,
-    charge: &ChargeReport,
-    nonce: Option<&str>,
-) -> Result<SettlementResult, OrderError> {
-    if !is_valid_id(&charge.charge_id) {
-        return Err(OrderError::InvalidChargeId);
-    }
-    if !charge.refunded && pay(context, charge, nonce).await? {
-        return Ok(SettlementResult::Paid);
-    }
-    let mut payment = confirmed_payment(context, charge).await?;
-    if charge.refunded {
-        let is_new = refunds::finish(context, &payment).await?;
-        return Ok(if is_new { SettlementResult::Refunded } else { SettlementResult::AlreadyProcessed });
-    }
-    if payment.state == PaymentState::Started {
-        // The charge matches the payment but did not pay the order, so the order is closed or even removed.
-        if refunds::return_late_charge(context, charge).await? {
-            return Ok(SettlementResult::RefundDue);
+/// A charge is left to its webhook, which also arrives if the buyer or this process is gone.
+async fn respond(context: &OrderContext, report: PaymentReport) -> Result<PaymentResponse, OrderError> {
+    let failure = match &report.status {
+        PaymentStatus::Declined { reason } => OrderError::Declined(reason.clone()),
+        PaymentStatus::Cancelled => OrderError::PaymentCancelled,
+        PaymentStatus::NeedsBuyer { url } => {
+            return Ok(PaymentResponse { redirect_url: Some(url.clone()), gateway_id: report.id });
         }
-        payment = confirmed_payment(context, charge).await?;
-    }
-    // A payment has no charge id if the report of its refund came first.
-    if payment.charge_id.is_some_and(|id| id != charge.charge_id) {
-        return Err(OrderError::AnotherCharge(payment.id));
-    }
-    Ok(SettlementResult::AlreadyProcessed)
-}
-
-/// Reads the charge's payment in a state that no failover can take back.
-async fn confirmed_payment(context: &OrderContext, charge: &ChargeReport) -> Result<Model, OrderError> {
-    let tx = context.txn.begin().await?;
-    let payment = payment_rows::for_order(&tx, &charge.order_id).await?;
-    tx.rollback_and_confirm().await?;
-    match_terms(payment, charge)
-}
-
-/// Returns the payment of the charge's order. Fails if its id, amount or currency differ.
-pub(super) fn match_terms(payment: Option<Model>, charge: &ChargeReport) -> Result<Model, OrderError> {
-    let pay_id = charge.pay_id.clone();
-    let Some(payment) = payment.filter(|payment| payment.id == pay_id) else {
-        return Err(OrderError::UnknownPayment { pay_id, order_id: charge.order_id.clone() });
+        _ => return Ok(PaymentResponse { redirect_url: None, gateway_id: report.id }),
     };
-    if payment.currency != charge.currency {
-        return Err(OrderError::WrongCurrency { pay_id, expected: payment.currency, got: charge.currency.clone() });
-    }
-    if payment.amount_minor != charge.amount_minor {
-        return Err(OrderError::WrongAmount { pay_id, expected: payment.amount_minor, got: charge.amount_minor });
-    }
-    Ok(payment)
+    settlement::settle(context, &report).await?;
+    Err(failure)
 }

@@ -11,7 +11,9 @@ impl From<ProductError> for Problem {
     fn from(error: ProductError) -> Problem {
         let (status, name) = match error {
             ProductError::Database(error) => return error.into(),
-            ProductError::Amount(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
+            ProductError::Amount(_) | ProductError::TotalUnits => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
+            ProductError::UnitsInUse(_) => (StatusCode::CONFLICT, "units_in_use"),
+            ProductError::Unknown(_) => (StatusCode::NOT_FOUND, "unknown_product"),
             ProductError::Id | ProductError::Name => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_product"),
         };
         Problem::new(status, name, error)

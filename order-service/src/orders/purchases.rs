@@ -69,7 +69,7 @@ pub async fn place(
 ) -> Result<Vec<purchase::Model>, OrderError> {
     let sale = sales::lock(tx, sale_id).await?;
     let available = match &sale {
-        // Purchases that were queued when the sale ended get what the product still has.
+        // A purchase can outlast the release if Redis lost its gate. It gets what the product still has.
         Some(sale) if !sale.holds_stock => sale.left_units.min(stock::lock(tx, &sale.product).await?),
         Some(sale) => sale.left_units,
         None => 0,

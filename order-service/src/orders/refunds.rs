@@ -1,13 +1,14 @@
-//! Returns money to buyers. The row of a payment says that a refund is due, and REFUND_DUE is published with it. A consumer calls
-//! the gateway until the gateway agrees. The gateway refunds a payment only once, however often it is called.
+//! Returns money to buyers. The row of a payment says that a refund is due, and REFUND_DUE is published with it. A consumer asks
+//! the gateway for whatever no earlier refund covers, so a repeated message refunds nothing twice. A refund can stay pending for
+//! days, and `settlement` records how it ends.
 
 use std::slice;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use sea_orm::sea_query::Expr;
-use sea_orm::{ColumnTrait, DbErr, EntityTrait, QueryFilter};
+use sea_orm::{ColumnTrait, DbErr, EntityTrait, QueryFilter, QuerySelect};
 use shop_platform::events::{self, OrderTask, tag};
-use shop_platform::gateway::ChargeReport;
+use shop_platform::gateway::{GatewayError, MAX_CONCURRENT_REQUESTS, PaymentReport};
 use shop_platform::service::Transaction;
 
 use super::context::OrderContext;
@@ -15,9 +16,9 @@ use super::error::OrderError;
 use super::reader::{self, Order};
 use super::tables::{OrderState, PaymentState, order, payment};
 use super::workflow::{self, OrderTransition};
-use super::{coupons, messages, payment_rows, stock};
+use super::{coupons, messages, payment_rows, settlement, stock};
 
-/// A refund that nobody has tried for longer than the broker's longest retry delay has lost its message.
+/// A refund that has not changed for longer than the broker's longest retry delay may have lost its message.
 const LOST_AFTER_MS: i64 = 3 * 3600 * 1000;
 /// The limit of lost refunds that are repeated at once.
 const MAX_REPEATED: u64 = 100;
@@ -88,46 +89,95 @@ async fn start(tx: &mut Transaction, order: &Order, step: OrderTransition, now_m
         // A coupon covered everything, so no money goes back.
         return mark_refunded(tx, order, now_ms).await;
     }
-    payment_rows::change(tx, &row.id, &[PaymentState::Paid], PaymentState::RefundDue, now_ms).await?;
+    payment_rows::mark_refund_due(tx, &row.id, PaymentState::Paid, now_ms).await?;
     Ok(tx.publish(events::task(events::REFUND_DUE, &row.id))?)
 }
 
-/// Refunds a charge whose order was closed before it. Returns false if another request was faster.
-pub(super) async fn return_late_charge(context: &OrderContext, charge: &ChargeReport) -> Result<bool, OrderError> {
+/// An operator asks the gateway again for the order's refunds that have failed.
+pub(super) async fn repeat_failed(context: &OrderContext, order_id: &str) -> Result<(), OrderError> {
     let mut tx = context.txn.begin().await?;
-    if !payment_rows::record_charge(&tx, charge, PaymentState::RefundDue, context.clock.now_ms()).await? {
-        return Ok(false);
+    if !payment_rows::mark_refund_due(&tx, order_id, PaymentState::RefundFailed, context.clock.now_ms()).await? {
+        return Err(OrderError::NoFailedRefund(order_id.to_owned()));
     }
-    tx.publish(events::task(events::REFUND_DUE, &charge.order_id))?;
+    tx.publish(events::task(events::REFUND_DUE, order_id))?;
     tx.commit().await?;
-    Ok(true)
+    Ok(())
 }
 
-/// Requests the due refunds from the gateway. If the gateway fails, a timer retries, for as long as it takes.
-pub(super) async fn execute(context: &OrderContext, commands: Vec<OrderTask>) -> Result<(), OrderError> {
-    let order_ids = commands.iter().map(|command| command.order_id.clone()).collect();
+/// An operator has returned the money of the order's failed refunds in another way, for example by bank transfer.
+pub(super) async fn record_repayment(context: &OrderContext, order_id: &str) -> Result<(), OrderError> {
+    let now_ms = context.clock.now_ms();
+    // The buyer may have removed a closed order.
+    let order = reader::read_all(&context.db, vec![order_id.to_owned()]).await?.pop();
+    let mut tx = context.txn.begin().await?;
+    let locked = reader::lock_all(&tx, vec![order_id.to_owned()]).await?.pop();
+    let failed = payment_rows::in_state(vec![order_id.to_owned()], PaymentState::RefundFailed);
+    let failed = failed.lock_exclusive().all(&tx).await?;
+    if failed.is_empty() {
+        return Err(OrderError::NoFailedRefund(order_id.to_owned()));
+    }
+    if let Some((order, row)) = order.zip(locked).filter(|_| failed.iter().any(|payment| payment.pays_order)) {
+        mark_refunded(&mut tx, &Order { row, ..order }, now_ms).await?;
+    }
+    for payment in failed {
+        payment_rows::save(&tx, payment::Model { state: PaymentState::Repaid, updated_ms: now_ms, ..payment }).await?;
+    }
+    tx.commit().await?;
+    Ok(())
+}
+
+/// Requests the due refunds from the gateway. While the gateway is unavailable, a timer retries, for as long as it takes.
+pub(super) async fn execute(context: &OrderContext, mut commands: Vec<OrderTask>) -> Result<(), OrderError> {
     let tx = context.txn.begin().await?;
-    let mut payments = payment_rows::for_orders(&tx, order_ids).await?;
+    let due = payment_rows::in_state(order_ids(&commands), PaymentState::RefundDue).all(&tx).await?;
     tx.rollback_and_confirm().await?;
-    let mut refunds = Vec::new();
-    for command in commands {
-        if let Some(payment) = payments.remove(&command.order_id)
-            && payment.state == PaymentState::RefundDue
-        {
-            refunds.push(async move { (context.gateway.refund(&payment.id).await, payment, command) });
-        }
-    }
+    let requests: Vec<_> = due.iter().map(|payment| refund_rest(context, payment)).collect();
+    let responses: Vec<_> = stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).collect().await;
     // The gateway's responses are recorded one at a time, which leaves the other database connections to buyers.
-    let mut failed = Vec::new();
-    for (response, payment, command) in join_all(refunds).await {
-        if let Err(error) = response {
-            tracing::warn!(%error, payment.id, command.attempt, "a refund failed; it is tried again");
-            failed.push(command);
-        } else {
-            finish(context, &payment).await?;
+    let mut unfinished = Vec::new();
+    for (response, payment) in responses.into_iter().zip(&due) {
+        match response {
+            Ok(report) => _ = settlement::settle(context, &report).await?,
+            Err(GatewayError::Rejected(reason)) => {
+                log_failure(payment, &reason);
+                let tx = context.txn.begin().await?;
+                payment_rows::mark_refund_failed(&tx, payment, &reason, context.clock.now_ms()).await?;
+                tx.commit().await?;
+            }
+            Err(error) => {
+                tracing::warn!(%error, payment.order_id, "a refund got no response; it is tried again");
+                unfinished.push(&payment.order_id);
+            }
         }
     }
-    retry(context, &failed).await
+    commands.retain(|command| unfinished.contains(&&command.order_id));
+    retry(context, &commands).await
+}
+
+/// Refunds what no earlier refund covers, and returns the payment's state afterwards.
+async fn refund_rest(context: &OrderContext, payment: &payment::Model) -> Result<PaymentReport, GatewayError> {
+    let id = &payment.gateway_id;
+    let before = context.gateway.payment(id).await?;
+    // After a failed refund, only an operator decides to try again.
+    if before.refundable_minor() <= 0 || before.refunds.failures > payment.refund_failures {
+        return Ok(before);
+    }
+    let idempotency_key = format!("{id}-refund-{}-{}", payment.refund_attempts, before.refunds.version);
+    match context.gateway.refund(id, before.refundable_minor(), &idempotency_key).await {
+        Err(GatewayError::Rejected(reason)) if context.gateway.payment(id).await?.refunds != before.refunds => {
+            Err(GatewayError::Unavailable(format!("another refund was made at the same time: {reason}")))
+        }
+        Err(error) => Err(error),
+        Ok(()) => context.gateway.payment(id).await,
+    }
+}
+
+pub(super) fn log_failure(payment: &payment::Model, reason: &str) {
+    tracing::error!(payment.order_id, payment.gateway_id, reason, "a refund has failed; see GET /admin/refunds");
+}
+
+fn order_ids(commands: &[OrderTask]) -> Vec<String> {
+    commands.iter().map(|command| command.order_id.clone()).collect()
 }
 
 /// Sets a retry timer for each refund. It also updates the payment's timestamp, so that `repeat_lost` skips it.
@@ -136,11 +186,8 @@ async fn retry(context: &OrderContext, commands: &[OrderTask]) -> Result<(), Ord
         return Ok(());
     }
     let mut tx = context.txn.begin().await?;
-    for command in commands {
-        tx.publish(command.retry(events::REFUND_DUE))?;
-        let due = PaymentState::RefundDue;
-        payment_rows::change(&tx, &command.order_id, &[due], due, context.clock.now_ms()).await?;
-    }
+    commands.iter().try_for_each(|command| tx.publish(command.retry(events::REFUND_DUE)))?;
+    payment_rows::touch_due(&tx, order_ids(commands), context.clock.now_ms()).await?;
     tx.commit().await?;
     Ok(())
 }
@@ -153,25 +200,8 @@ pub(super) async fn repeat_lost(context: &OrderContext) -> Result<u64, OrderErro
     Ok(lost.len() as u64)
 }
 
-/// Records that the gateway has returned the money. Returns false if that was recorded before.
-pub(super) async fn finish(context: &OrderContext, payment: &payment::Model) -> Result<bool, OrderError> {
-    let now_ms = context.clock.now_ms();
-    // The buyer may have removed a closed order.
-    let order = reader::read_all(&context.db, vec![payment.order_id.clone()]).await?.pop();
-    let mut tx = context.txn.begin().await?;
-    let locked = reader::lock_all(&tx, vec![payment.order_id.clone()]).await?.pop();
-    // The gateway may refund a charge before its callback about the charge has arrived.
-    let any = [PaymentState::Started, PaymentState::Paid, PaymentState::RefundDue];
-    let is_new = payment_rows::change(&tx, &payment.order_id, &any, PaymentState::Refunded, now_ms).await?;
-    if let (Some(order), Some(row)) = (order, locked) {
-        mark_refunded(&mut tx, &Order { row, ..order }, now_ms).await?;
-    }
-    tx.commit().await?;
-    Ok(is_new)
-}
-
 /// Ends the refund of a locked order, unless it was never paid or is refunded already.
-async fn mark_refunded(tx: &mut Transaction, order: &Order, now_ms: i64) -> Result<(), OrderError> {
+pub(super) async fn mark_refunded(tx: &mut Transaction, order: &Order, now_ms: i64) -> Result<(), OrderError> {
     let row = &order.row;
     if !workflow::apply(tx, &row.id, OrderTransition::FinishRefund, now_ms).await? {
         return Ok(());

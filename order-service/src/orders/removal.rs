@@ -7,7 +7,7 @@ use super::error::OrderError;
 use super::reader::{self, Order};
 use super::tables::{OrderState, order, order_item};
 
-/// Removes a closed order of the user. Its payment stays, so that a late charge is still refunded.
+/// Removes a closed order of the user. Its payments stay, so that a late charge is still refunded.
 pub async fn remove(db: &DatabaseConnection, user_id: &str, id: &str) -> Result<(), OrderError> {
     let Order { row, items } = reader::read_own(db, user_id, id).await?;
     // `Closed` is a final state, so the order cannot change between this check and the deletion.

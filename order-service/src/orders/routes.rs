@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use aide::axum::ApiRouter;
-use aide::axum::routing::{get, post, put};
+use aide::axum::routing::{get, post};
 use axum::Json;
 use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
@@ -14,27 +14,27 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use shop_platform::access::AccessControl;
 use shop_platform::http::{
-    AcceptedResponse, AdminUser, ApiInfo, CreatedResponse, IdempotencyKey, JsonBody, LongPoll, MerchantKey, Path,
-    Problem, Query, Reply, SessionUser,
+    AcceptedResponse, AdminUser, ApiInfo, CreatedResponse, IdempotencyKey, JsonBody, LongPoll, Path, Problem, Query,
+    Reply, SessionUser,
 };
 use shop_platform::sales::{
     GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleWithStats,
-    StockTopUpRequest,
+    StockReleaseRequest, StockTopUpRequest,
 };
 
-use super::callbacks::{self, VerifiedCallback};
 use super::catalogue::{Catalogue, NewProduct};
 use super::context::OrderContext;
-use super::error::OrderError;
-use super::pagination::{self, OrderFilter, Page, PageCursor};
-use super::payments::{self, SettlementResult};
+use super::pagination::{self, OrderFilter, Page, PageCursor, RefundFilter};
+use super::payments::{self, PaymentRequest, PaymentResponse};
 use super::placement::{self, NewOrder};
 use super::reader::{self, Order};
 use super::reconciliation::{self, ReconciliationReport};
 use super::sales::SaleStore;
+use super::settlement::{self, SettlementResult};
 use super::stock::{self, ProductStock};
 use super::tables::{OrderState, coupon, order, payment, product, sale};
 use super::users::{LoginRequest, UserStore};
+use super::webhooks::VerifiedWebhook;
 use super::{closer, coupons, payment_rows, refunds, removal, shipping};
 
 pub const ABOUT: ApiInfo = ApiInfo {
@@ -57,7 +57,6 @@ impl Deref for AppState {
 pub struct AppStateInner {
     pub(super) orders: OrderContext,
     pub(super) access: Arc<AccessControl>,
-    pub(super) merchant: MerchantKey,
     pub(super) users: UserStore,
     pub(super) catalogue: Catalogue,
     pub(super) sales: SaleStore,
@@ -71,33 +70,29 @@ impl FromRef<AppState> for Arc<AccessControl> {
     }
 }
 
-impl FromRef<AppState> for MerchantKey {
-    fn from_ref(app: &AppState) -> MerchantKey {
-        app.merchant.clone()
-    }
-}
-
 pub fn routes() -> ApiRouter<AppState> {
     ApiRouter::new()
         .api_route("/sessions", post(log_in))
         .api_route("/products", get(products))
-        .api_route("/products/{id}", put(put_product))
+        .api_route("/products/{id}", get(read_product).put(put_product))
         .api_route("/coupons", get(coupons))
         .api_route("/orders", post(place).get(list))
         .api_route("/orders/{id}", get(read).delete(remove))
         .api_route("/orders/{id}/timeline", get(timeline))
         .api_route("/orders/{id}/pay", post(pay))
-        .api_route("/orders/{id}/payment", get(read_payment))
+        .api_route("/orders/{id}/payments", get(read_payments))
         .api_route("/orders/{id}/cancel", post(cancel))
         .api_route("/orders/{id}/complete", post(complete))
         .api_route("/orders/{id}/refund", post(refund))
+        .api_route("/orders/{id}/retry-refund", post(retry_refund))
+        .api_route("/orders/{id}/repayment", post(record_repayment))
         .api_route("/orders/{id}/return-request", post(request_return))
         .api_route("/orders/{id}/return", post(accept_return))
         .api_route("/admin/orders", get(all_orders))
         .api_route("/admin/payments", get(all_payments))
         .api_route("/admin/refunds", get(all_refunds))
         .api_route("/admin/stock", get(all_stock))
-        .api_route("/gateway/callback", post(callback))
+        .api_route("/gateway/webhook", post(webhook))
         .api_route("/reconciliation", post(reconcile))
         .api_route("/sales", post(create_sale).get(recent_sales))
         .api_route("/sales/{id}", get(sale_stats))
@@ -105,6 +100,7 @@ pub fn routes() -> ApiRouter<AppState> {
         .api_route("/sales/{id}/start", post(start_sale))
         .api_route("/sales/{id}/stop", post(stop_sale))
         .api_route("/sales/{id}/top-up", post(top_up_sale))
+        .api_route("/sales/{id}/release", post(release_sale))
         .api_route("/sales/{id}/gate-plan", post(gate_plan))
         .api_route("/purchases", get(purchase))
 }
@@ -127,6 +123,10 @@ async fn log_in(
 
 async fn products(State(app): State<AppState>) -> Reply<Vec<product::Model>> {
     Ok(Json(app.catalogue.list().await?))
+}
+
+async fn read_product(State(app): State<AppState>, Path(id): Path<String>) -> Reply<product::Model> {
+    Ok(Json(app.catalogue.get(&id).await?))
 }
 
 async fn put_product(
@@ -194,9 +194,10 @@ async fn all_payments(
 async fn all_refunds(
     State(app): State<AppState>,
     _: AdminUser,
+    Query(filter): Query<RefundFilter>,
     Query(cursor): Query<PageCursor>,
 ) -> Reply<Page<payment::Model>> {
-    Ok(Json(pagination::refunds(&app.orders.db, cursor).await?))
+    Ok(Json(pagination::refunds(&app.orders.db, filter, cursor).await?))
 }
 
 async fn all_stock(State(app): State<AppState>, _: AdminUser) -> Reply<Vec<ProductStock>> {
@@ -213,32 +214,23 @@ async fn remove(
     Ok(NoContent)
 }
 
-/// A payment that was started at the gateway.
-#[derive(Serialize, JsonSchema)]
-struct PaymentResponse {
-    pay_id: String,
-    order_id: String,
-    amount_minor: i64,
-    currency: String,
-}
-
+/// Responds with 402 `payment_declined` if the bank declines. The buyer can then try again.
 async fn pay(
     State(app): State<AppState>,
     SessionUser(user): SessionUser,
     Path(id): Path<String>,
+    JsonBody(request): JsonBody<PaymentRequest>,
 ) -> Result<AcceptedResponse<PaymentResponse>, Problem> {
-    let payment = payments::start(&app.orders, &user, &id).await?;
-    let (amount_minor, currency) = (payment.amount_minor, payment.currency);
-    Ok(AcceptedResponse(PaymentResponse { pay_id: payment.id, order_id: payment.order_id, amount_minor, currency }))
+    Ok(AcceptedResponse(Box::pin(payments::start(&app.orders, &user, &id, request)).await?))
 }
 
-/// The payment of an order, or `null`. A closed order has one if its charge came too late and goes back.
-async fn read_payment(
+/// All attempts to pay an order, oldest first.
+async fn read_payments(
     State(app): State<AppState>,
     SessionUser(user): SessionUser,
     Path(id): Path<String>,
-) -> Reply<Option<payment::Model>> {
-    reader::read_own(&app.orders.db, &user, &id).await?;
+) -> Reply<Vec<payment::Model>> {
+    reader::read_own_row(&app.orders.db, &user, &id).await?;
     Ok(Json(payment_rows::for_order(&app.orders.db, &id).await?))
 }
 
@@ -258,6 +250,26 @@ async fn refund(
     Ok(AcceptedResponse(refunds::request(&app.orders, &user, &id).await?))
 }
 
+/// Asks the gateway again for the order's refunds that have failed. Returns the order's payments.
+async fn retry_refund(
+    State(app): State<AppState>,
+    _: AdminUser,
+    Path(id): Path<String>,
+) -> Result<AcceptedResponse<Vec<payment::Model>>, Problem> {
+    refunds::repeat_failed(&app.orders, &id).await?;
+    Ok(AcceptedResponse(payment_rows::for_order(&app.orders.db, &id).await?))
+}
+
+/// Records that the money of the order's failed refunds was returned outside the gateway. Returns the order's payments.
+async fn record_repayment(
+    State(app): State<AppState>,
+    _: AdminUser,
+    Path(id): Path<String>,
+) -> Reply<Vec<payment::Model>> {
+    refunds::record_repayment(&app.orders, &id).await?;
+    Ok(Json(payment_rows::for_order(&app.orders.db, &id).await?))
+}
+
 async fn request_return(
     State(app): State<AppState>,
     SessionUser(user): SessionUser,
@@ -275,21 +287,19 @@ async fn accept_return(
     Ok(AcceptedResponse(refunds::accept_return(&app.orders, &id).await?))
 }
 
-/// What became of a callback.
+/// What became of a webhook.
 #[derive(Serialize, JsonSchema)]
-struct CallbackResponse {
+struct WebhookResponse {
     result: SettlementResult,
 }
 
-async fn callback(State(app): State<AppState>, callback: VerifiedCallback) -> Reply<CallbackResponse> {
-    let result = payments::settle(&app.orders, &callback.charge, Some(&callback.nonce)).await;
-    // If the callback paid the order, that transaction has already recorded the nonce, which saves a commit.
-    if !matches!(result, Ok(SettlementResult::Paid)) {
-        let tx = app.orders.txn.begin().await.map_err(OrderError::from)?;
-        callbacks::spend_nonce(&tx, &callback.nonce, app.orders.clock.now_ms()).await?;
-        tx.commit().await.map_err(OrderError::from)?;
-    }
-    Ok(Json(CallbackResponse { result: result? }))
+/// The payment gateway reports that a payment has changed.
+async fn webhook(State(app): State<AppState>, VerifiedWebhook(payment_id): VerifiedWebhook) -> Reply<WebhookResponse> {
+    let result = match payment_id {
+        Some(id) => settlement::refresh(&app.orders, &id).await?,
+        None => SettlementResult::Ignored,
+    };
+    Ok(Json(WebhookResponse { result }))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -299,7 +309,7 @@ struct ReconciliationQuery {
     all: bool,
 }
 
-/// Compares the payments with the gateway's statement now.
+/// Compares the payments with the gateway's charges and refunds now.
 async fn reconcile(
     State(app): State<AppState>,
     _: AdminUser,
@@ -346,6 +356,16 @@ async fn top_up_sale(
     JsonBody(added): JsonBody<StockTopUpRequest>,
 ) -> Reply<sale::Model> {
     Ok(Json(app.sales.top_up(&id, &key, added.units).await?))
+}
+
+/// Gives the units of a sale that is over back to its product, unless an admitted purchase still needs one.
+async fn release_sale(
+    State(app): State<AppState>,
+    _: AdminUser,
+    Path(id): Path<String>,
+    JsonBody(gate): JsonBody<StockReleaseRequest>,
+) -> Reply<sale::Model> {
+    Ok(Json(app.sales.release(&id, gate).await?))
 }
 
 async fn gate_plan(

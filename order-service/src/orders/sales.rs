@@ -98,13 +98,11 @@ impl SaleStore {
         let now_ms = self.clock.now_ms();
         campaigns::check_times(new, now_ms)?;
         let products = Catalogue::new(self.db.clone()).find([new.product.as_str()].into_iter()).await?;
-        if products.is_empty() {
-            return Err(SaleError::Product(new.product.clone()));
-        }
+        let product = products.get(&new.product).ok_or_else(|| SaleError::Product(new.product.clone()))?;
         if self.count_running().await? >= MAX_SALES {
             return Err(SaleError::TooMany);
         }
-        let sale = row(new, now_ms);
+        let sale = row(new, &product.currency, now_ms);
         let tx = database::begin(&self.db).await?;
         match database::insert_all::<ActiveModel>(&tx, vec![sale.clone()]).await {
             // Somebody else created it at the same moment.
@@ -235,18 +233,18 @@ fn validate(new: &NewSale) -> Result<(), SaleError> {
     if !access::is_valid_id(&new.id) || !new.id.bytes().all(plain) {
         return Err(SaleError::Id);
     }
-    money::currency(&new.currency)?;
+    new.currency.as_deref().map_or(Ok(()), money::currency)?;
     money::check_range("units", new.units, MAX_UNITS)?;
     money::total(new.unit_price_minor, new.per_user)?;
     Ok(())
 }
 
-fn row(new: &NewSale, now_ms: i64) -> Model {
+fn row(new: &NewSale, product_currency: &str, now_ms: i64) -> Model {
     Model {
         id: new.id.clone(),
         product: new.product.clone(),
         unit_price_minor: new.unit_price_minor,
-        currency: new.currency.clone(),
+        currency: new.currency.as_deref().unwrap_or(product_currency).to_owned(),
         per_user: new.per_user,
         initial_units: new.units,
         left_units: new.units,
@@ -263,7 +261,7 @@ fn same_terms(existing: Model, new: &NewSale) -> Result<Model, SaleError> {
         id: existing.id.clone(),
         product: existing.product.clone(),
         unit_price_minor: existing.unit_price_minor,
-        currency: existing.currency.clone(),
+        currency: new.currency.is_some().then(|| existing.currency.clone()),
         units: existing.initial_units - existing.added_units,
         per_user: existing.per_user,
         starts_ms: existing.starts_ms,

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use shop_platform::events::{self, bodies, tag};
-use shop_platform::gateway::GatewayClient;
-use shop_platform::http::{self, MerchantKey};
+use shop_platform::gateway::{GatewayClient, GatewayOptions};
+use shop_platform::http;
 use shop_platform::sales::PURCHASES_GROUP;
 use shop_platform::service::{Service, ServiceContext};
-use shop_platform::signature::Secret;
 
 use super::catalogue::Catalogue;
 use super::context::OrderContext;
@@ -34,11 +33,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub struct OrderServiceOptions {
-    pub gateway_url: String,
-    /// The key that the service shares with the gateway.
-    pub gateway_secret: Secret,
-    /// The URL for the gateway's callbacks to this service.
-    pub callback_url: String,
+    pub gateway: GatewayOptions,
     pub preset_users: Vec<PresetUser>,
     /// The delay after which an unpaid order is closed.
     pub close_after: Duration,
@@ -47,20 +42,18 @@ pub struct OrderServiceOptions {
 pub async fn open(context: ServiceContext, options: OrderServiceOptions) -> anyhow::Result<Service> {
     let mut service = Service::open(&context, &schemas::ORDERS).await?;
     let ServiceContext { db, clock, access, .. } = context;
-    let OrderServiceOptions { gateway_url, gateway_secret, callback_url, preset_users, close_after } = options;
+    let OrderServiceOptions { gateway, preset_users, close_after } = options;
     let users = UserStore::new(db.clone(), clock.clone(), access.clone());
     users.preset(preset_users).await?;
     let txn = service.producer(GROUP, PUBLISHED_TOPICS).await?;
-    let merchant = MerchantKey { secret: gateway_secret, clock: clock.clone() };
-    let gateway = GatewayClient::new(gateway_url, merchant.clone());
+    let gateway = GatewayClient::new(gateway, clock.clone())?;
     let shared = AppStateInner {
         access,
-        merchant,
         users,
         catalogue: Catalogue::new(db.clone()),
         sales: SaleStore::new(db.clone(), clock.clone()),
         admin: mq_admin::Admin::with_client(txn.producer().client().clone()),
-        orders: OrderContext { db, clock, txn, gateway, callback_url, close_after },
+        orders: OrderContext { db, clock, txn, gateway, close_after },
     };
     let app = AppState(shared.into());
     add_consumers(&mut service, &app)?;
@@ -68,7 +61,7 @@ pub async fn open(context: ServiceContext, options: OrderServiceOptions) -> anyh
         Ok(reconciliation::run(&app.orders, false).await.map(drop)?)
     });
     service.add_job("the expiry of sales and rows", EXPIRY_INTERVAL, app.clone(), |app| async move {
-        app.sales.release_ended().await?;
+        app.sales.release_expired().await?;
         Ok(expiry::delete_expired_rows(&app.orders.db, app.orders.clock.now_ms()).await?)
     });
     Ok(service.with_router(http::api_router(routes::ABOUT, routes::routes(), app)))

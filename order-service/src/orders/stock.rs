@@ -32,7 +32,6 @@ pub struct ProductStock {
     pub in_sales: i64,
     /// The units of paid orders, and of refunded ones whose goods have not come back.
     pub sold: i64,
-    /// Below zero if an operator has set the total below what orders have.
     pub left: i64,
 }
 

@@ -7,20 +7,37 @@ use serde::{Deserialize, Serialize};
 // The API of flash sales has these two as well.
 pub use shop_platform::sales::{OrderState, sale};
 
-/// `started -> paid -> refund_due -> refunded`. A charge of a closed order is never `paid`. The gateway's own staff may refund a
-/// charge in any state.
+/// `started -> paid -> refund_due -> refunded`, or `started -> declined` or `cancelled`. A charge that does not pay its order is
+/// never `paid`. `refund_failed` waits for an operator. It becomes `repaid` if they return the money outside the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, EnumIter, DeriveActiveEnum, Serialize, Deserialize, JsonSchema)]
 #[sea_orm(rs_type = "String", db_type = "String(StringLen::N(16))")]
 #[serde(rename_all = "snake_case")]
 pub enum PaymentState {
     #[sea_orm(string_value = "started")]
     Started,
+    #[sea_orm(string_value = "declined")]
+    Declined,
+    #[sea_orm(string_value = "cancelled")]
+    Cancelled,
     #[sea_orm(string_value = "paid")]
     Paid,
     #[sea_orm(string_value = "refund_due")]
     RefundDue,
+    #[sea_orm(string_value = "refund_failed")]
+    RefundFailed,
     #[sea_orm(string_value = "refunded")]
     Refunded,
+    #[sea_orm(string_value = "repaid")]
+    Repaid,
+}
+
+impl PaymentState {
+    pub const UNCHARGED: [PaymentState; 3] = [PaymentState::Started, PaymentState::Declined, PaymentState::Cancelled];
+
+    /// Returns true once the buyer was charged, also if the money went back later.
+    pub fn is_charged(self) -> bool {
+        !PaymentState::UNCHARGED.contains(&self)
+    }
 }
 
 pub mod order {
@@ -196,45 +213,66 @@ pub mod idempotency_key {
     impl ActiveModelBehavior for ActiveModel {}
 }
 
+/// Each attempt to pay an order.
 pub mod payment {
     use schemars::JsonSchema;
     use sea_orm::entity::prelude::*;
-    use serde::Serialize;
+    use serde::{Deserialize, Serialize};
 
-    use super::PaymentState;
+    use super::{PaymentState, order};
 
-    #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel, Serialize, JsonSchema)]
+    #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel, Serialize, Deserialize, JsonSchema)]
     #[schemars(rename = "Payment")]
     #[sea_orm(table_name = "payments")]
     pub struct Model {
         #[sea_orm(primary_key, auto_increment = false)]
         pub id: String,
         pub order_id: String,
+        /// The gateway's id of the payment.
+        pub gateway_id: String,
+        /// How the buyer pays. It is empty for a charge that the shop has not started.
+        pub method: String,
+        /// What the buyer was charged, or is going to be.
         pub amount_minor: i64,
         pub currency: String,
         pub state: PaymentState,
-        /// The gateway's id of the charge, from its callback.
-        pub charge_id: Option<String>,
+        /// Whether this charge has paid the order. All other charges are refunded.
+        pub pays_order: bool,
+        /// Why the payment was declined, or why its refund has failed.
+        #[sea_orm(column_type = "Text")]
+        pub failure: Option<String>,
+        /// What the buyer has got back through the gateway.
+        pub refunded_minor: i64,
+        /// The version of the newest report of refunds. Older reports are ignored.
+        pub refund_version: i64,
+        /// The failed refunds in that report.
+        pub refund_failures: i64,
+        /// How often a buyer or an operator has asked for the refund.
+        pub refund_attempts: i64,
         pub created_ms: i64,
         pub updated_ms: i64,
     }
 
-    #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
-    pub enum Relation {}
-
-    impl ActiveModelBehavior for ActiveModel {}
-}
-
-/// Nonces of accepted callbacks, kept while their timestamps could be accepted again.
-pub mod callback_nonce {
-    use sea_orm::entity::prelude::*;
-
-    #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
-    #[sea_orm(table_name = "callback_nonces")]
-    pub struct Model {
-        #[sea_orm(primary_key, auto_increment = false)]
-        pub nonce: String,
-        pub seen_ms: i64,
+    impl Model {
+        pub fn started(order: &order::Model, gateway_id: String, method: String, now_ms: i64) -> Model {
+            Model {
+                id: uuid::Uuid::now_v7().to_string(),
+                order_id: order.id.clone(),
+                gateway_id,
+                method,
+                amount_minor: order.amount_minor,
+                currency: order.currency.clone(),
+                state: PaymentState::Started,
+                pays_order: false,
+                failure: None,
+                refunded_minor: 0,
+                refund_version: 0,
+                refund_failures: 0,
+                refund_attempts: 0,
+                created_ms: now_ms,
+                updated_ms: now_ms,
+            }
+        }
     }
 
     #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]

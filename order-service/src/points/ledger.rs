@@ -6,12 +6,10 @@ use sea_orm::{DatabaseConnection, QueryOrder, QuerySelect, Select};
 use serde::{Deserialize, Serialize};
 use shop_platform::events::{OrderPaid, OrderRefund, tag};
 use shop_platform::service::Transaction;
-use shop_platform::{database, refund_flags};
+use shop_platform::{database, money, refund_flags};
 use txn_sdk::{Msg, ReceivedMessage};
 use uuid::Uuid;
 
-/// The minor units that earn a point.
-const POINT_MINOR: i64 = 100;
 /// The limit of entries in a response. The balance counts all of them.
 const LIST_LIMIT: u64 = 100;
 
@@ -68,7 +66,7 @@ pub(super) async fn credit(tx: &mut Transaction, batch: Vec<Msg<OrderPaid>>) -> 
         order_id: paid.order_id,
         reason: PointsReason::Paid,
         user_id: paid.user_id,
-        points: paid.amount_minor / POINT_MINOR,
+        points: money::major_units(paid.amount_minor, &paid.currency),
         since_ms: paid.paid_ms,
     });
     Ok(database::insert_all::<ActiveModel>(tx, entries.collect()).await?)

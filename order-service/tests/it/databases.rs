@@ -99,7 +99,9 @@ impl ShopDatabase {
 
 pub(crate) fn program(database_url: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_order-service"));
-    command.envs([("DATABASE_URL", database_url), ("SESSION_KEY", KEY), ("GATEWAY_SECRET", KEY)]);
+    command
+        .envs([("DATABASE_URL", database_url), ("SESSION_KEY", KEY), ("GATEWAY_API_KEY", KEY)])
+        .env("GATEWAY_WEBHOOK_SECRET", KEY);
     command.stdin(Stdio::null()).kill_on_drop(true);
     command
 }

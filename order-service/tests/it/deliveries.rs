@@ -11,8 +11,8 @@ use order_service::logistics::shipments::{self, PackedItem, PackingList, Shipmen
 use order_service::notifications::sender::{self, SentNotice};
 use order_service::schemas;
 use order_service::{logistics, notifications};
-use reqwest::Client;
-use sea_orm::EntityTrait;
+use reqwest::{Client, StatusCode};
+use sea_orm::{ConnectionTrait, DbBackend, EntityTrait, Statement};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
@@ -20,6 +20,7 @@ use shop_platform::clock::Clock;
 use shop_platform::events::{self, OrderItem, OrderPaid, OrderRefund, OrderShipped, ParcelSent, tag};
 use shop_platform::http::{ADMIN_HEADER, MerchantKey, http_client};
 use shop_platform::partners::{CarrierClient, NotificationChannel, NotificationClient, ParcelHandoverRequest};
+use shop_platform::service::ServiceContext;
 use shop_platform::signature::Secret;
 use shop_platform::third_party::ThirdPartyClient;
 use shop_platform::{breaker, database, refund_flags};
@@ -27,6 +28,7 @@ use shop_simulators::partners::{
     Parcel, PartnerFaultPlan, PartnerFaultPlans, PartnerSimulator, PartnerTotals, PartnersOptions, TextMessage,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
+use txn_sdk::{Message, Msg, ReceivedMessage};
 
 use crate::shop::{listen, status_and_name};
 use crate::support::{DatabaseEngine, EmptyDatabase, ManualClock, access, collect, context, plain_event};
@@ -86,6 +88,10 @@ struct LogisticsNotificationsFixture {
 
 impl LogisticsNotificationsFixture {
     async fn open() -> LogisticsNotificationsFixture {
+        Self::with_max_retries(3600).await
+    }
+
+    async fn with_max_retries(max_retries: u32) -> LogisticsNotificationsFixture {
         let cluster = crate::shop::cluster().await;
         let name_servers = cluster.name_servers();
         let clock = ManualClock::at_ms(Clock::system().now_ms());
@@ -102,7 +108,8 @@ impl LogisticsNotificationsFixture {
 
         let (listener, notifications_url) = listen().await;
         let provider = NotificationClient::new(&partners.url, partners.merchant.clone());
-        let service = notifications::open(context(&databases[1], &name_servers).await, provider).await.unwrap();
+        let context = ServiceContext { max_retries, ..context(&databases[1], &name_servers).await };
+        let service = notifications::open(context, provider).await.unwrap();
         tokio::spawn(service.run(listener.into(), shutdown.clone()));
 
         let sent = collect(&name_servers, events::PARCEL_SENT);
@@ -236,6 +243,63 @@ async fn parcel_is_sent_once_after_a_carrier_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn partner_that_responds_with_500_to_everything_is_an_outage() {
+    let fixture = LogisticsNotificationsFixture::with_max_retries(5).await;
+    let broken = PartnerFaultPlan { internal_error: true, ..PartnerFaultPlan::default() };
+    fixture.partners.plan(PartnerFaultPlans { carrier: broken, texts: broken }).await;
+    fixture.pay(&names("order", 40)).await;
+    eventually("both breakers hold calls back", async || {
+        let request = fixture.partners.http.get(format!("{}/totals", fixture.notifications_url));
+        let totals: Value = request.header(ADMIN_HEADER, ADMIN).send().await.unwrap().json().await.unwrap();
+        totals["provider"]["delayed_calls"].as_u64() > Some(5) && fixture.shipments().await.carrier.delayed_calls > 0
+    })
+    .await;
+    fixture.partners.plan(PartnerFaultPlans::default()).await;
+    let are_delivered = async || fixture.shipments().await.sent == 40 && fixture.partners.totals().await.texts == 80;
+    fixture.until_breakers_close("all parcels and texts are sent", are_delivered).await;
+}
+
+#[tokio::test]
+async fn item_that_causes_status_500_does_not_open_the_breaker() {
+    let (listener, url) = listen().await;
+    let respond = async |body: String| {
+        (if body.contains("bad") { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK }, "[]")
+    };
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
+    let carrier = CarrierClient::new(url, MerchantKey { secret: Secret::new("key"), clock: Clock::system() });
+    for _ in 0..2 * breaker::FAILURE_THRESHOLD {
+        carrier.take(vec![ParcelHandoverRequest { order_id: "bad".into() }]).await.unwrap_err();
+    }
+    assert!(!carrier.breaker().report().is_open);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_lock_their_rows_in_the_order_of_their_ids_on_postgres() {
+    let empty = EmptyDatabase::new(DatabaseEngine::Postgres).await;
+    let db = empty.connect().await;
+    schemas::LOGISTICS.migrate(&db).await.unwrap();
+    fn batch<T>(ids: &[&str], body: fn(&str) -> T) -> Vec<Msg<T>> {
+        ids.iter()
+            .map(|id| Msg { body: body(id), message: ReceivedMessage::undelivered(Message::new("T", "")) })
+            .collect()
+    }
+    let first = database::begin(&db).await.unwrap();
+    refund_flags::exclude_refunded(&first, batch(&["a"], paid)).await.unwrap();
+    let second = refund_flags::exclude_refunded(&db, batch(&["b", "a"], paid));
+    let (second, ()) = tokio::join!(second, async {
+        let sql = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        let waiting = async || db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await.unwrap();
+        eventually("the second batch waits", waiting).await;
+        refund_flags::exclude_refunded(&first, batch(&["b"], paid)).await.unwrap();
+        first.commit().await.unwrap();
+    });
+    second.unwrap();
+    // The handlers lock their own rows in the order of the result.
+    let refunds = refund_flags::record(&db, batch(&["b", "a"], refunded)).await.unwrap();
+    assert_eq!(refunds, [refunded("a"), refunded("b")]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refund_before_the_parcel_is_sent_stops_it_whatever_comes_first() {
     let fixture = LogisticsNotificationsFixture::open().await;
     let state = async |order: &str| fixture.shipment("ann", order).await.ok().map(|shipment| shipment.state);
@@ -337,7 +401,7 @@ async fn partners_reject_invalid_requests_with_named_errors() {
     let faults = partners.http.put(format!("{}/faults", partners.url)).json(&json!({})).send().await.unwrap();
     assert_eq!(status_and_name(faults).await, (403, "not_admin".into()));
 
-    let party = ThirdPartyClient::new("partner", &partners.url, partners.merchant.clone());
+    let party = ThirdPartyClient::new("partner", &partners.url, "/texts", partners.merchant.clone());
     let text = |key: &str, recipient: &str, text: &str| json!({ "key": key, "channel": "sms", "recipient": recipient, "text": text });
     let cases = [
         ("POST", "/parcels", json!({ "order_id": "a" }), ""),

@@ -10,7 +10,7 @@ use shop_platform::events::ReservationOutcome::{self, Rejected, Released, Sold};
 use shop_platform::events::{self, Purchase, ReservationEnd};
 use shop_platform::sales::{GateStockSnapshot, SaleStats};
 
-use crate::shop::{DAY, TestShop};
+use crate::shop::{DAY, TestPayment, TestShop};
 use crate::support::{DatabaseEngine, collect};
 
 /// A shop with one flash sale. A plain producer plays the gate, and `ends` collects the `ReservationEnd` messages.
@@ -102,9 +102,8 @@ async fn a_paid_order_of_a_sale_stays_paid_when_its_close_comes() {
     let sale = SaleFixture::open(2, DAY).await;
     sale.send("p1", "ann", sale.epoch).await;
     eventually("the order is there", async || sale.stats().await.orders == 1).await;
-    let pay_id = sale.shop.start_payment("ann", "p1").await;
-    let charged = sale.shop.charges.for_payment(&pay_id).await.unwrap().report();
-    assert_eq!(sale.shop.callback(&charged).await, (200, "paid".into()));
+    let charged = TestPayment { order_id: "p1".into(), gateway_id: sale.shop.start_payment("ann", "p1").await };
+    assert_eq!(sale.shop.webhook(&charged).await, (200, "paid".into()));
     sale.shop.fire_close_timer("p1").await;
     let lag = async || sale.shop.producer.client().lag("order-service-payments", events::ORDER_CLOSE_DUE).await.ok();
     eventually("the timer is handled", async || lag().await == Some(0) && sale.ends(Sold) == ["p1"]).await;

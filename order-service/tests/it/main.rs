@@ -3,7 +3,6 @@
 #![allow(clippy::disallowed_types, reason = "tests play peers on raw sockets")]
 
 mod analytics;
-mod callbacks;
 mod databases;
 mod deliveries;
 mod disconnects;
@@ -14,6 +13,7 @@ mod migrations;
 mod orders;
 mod payments;
 mod product_stock;
+mod refunds;
 mod republish;
 mod rewards;
 mod secrets;
@@ -21,5 +21,6 @@ mod shop;
 mod startup;
 mod stock;
 mod strings;
+mod stripe;
 mod support;
 mod workflows;

@@ -5,11 +5,11 @@ use order_service::orders::reader::Order;
 use order_service::orders::tables::{OrderState, order};
 use order_service::orders::{error::OrderError, expiry, removal};
 use reqwest::Method;
-use sea_orm::{ActiveModelTrait, IntoActiveModel};
+use sea_orm::{ActiveModelTrait, ConnectionTrait, IntoActiveModel, TransactionTrait};
 use serde_json::{Value, json};
 
 use crate::shop::{TestShop, status_and_name};
-use crate::support::TestDatabase;
+use crate::support::{DatabaseEngine, TestDatabase};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_orders_are_rejected_without_side_effects() {
@@ -110,7 +110,13 @@ async fn request_is_rejected_when_the_caller_is_not_authorized() {
         (Method::PATCH, "ann", "orders", 405, "wrong_method"),
     ];
     for (method, user, path, status, name) in cases {
-        let response = shop.request(method, user, path).header("x-user", "ann").send().await.unwrap();
+        let response = shop
+            .request(method, user, path)
+            .header("x-user", "ann")
+            .json(&json!({ "method": "alipay" }))
+            .send()
+            .await
+            .unwrap();
         assert_eq!(status_and_name(response).await, (status, name.to_owned()), "{user} {path}");
     }
 }
@@ -118,16 +124,21 @@ async fn request_is_rejected_when_the_caller_is_not_authorized() {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_charge_is_refunded_when_its_order_was_removed() {
     let shop = TestShop::open().await;
-    let charge = shop.order_to_pay("ann").await;
+    let charge = shop.order_to_approve("ann").await;
     let path = format!("orders/{}", charge.order_id);
     let remove = async |user: &str| shop.request(Method::DELETE, user, &path).send().await.unwrap();
     assert_eq!(status_and_name(remove("ann").await).await, (409, "not_closed".into()));
+    shop.decide_on_page(&charge, false).await;
+    shop.webhook(&charge).await;
     shop.post("ann", &format!("{path}/cancel"), &json!({})).await;
     assert_eq!(status_and_name(remove("bob").await).await, (404, "unknown_order".into()));
     assert_eq!(remove("ann").await.status(), 204);
     assert_eq!(status_and_name(shop.get("ann", &path).await).await, (404, "unknown_order".into()));
-    assert_eq!(shop.callback(&charge).await, (200, "refund_due".into()));
-    eventually("the refund", async || shop.charges.totals().await.unwrap().refunded == 1).await;
+    // Stripe lets a buyer confirm a declined payment again, with the secret in the URL that led back to the shop.
+    let charged = "UPDATE payment_intents SET status = 'succeeded', received_minor = 1000, charged_ms = 1";
+    shop.gateway_db.execute_unprepared(charged).await.unwrap();
+    assert_eq!(shop.webhook(&charge).await, (200, "updated".into()));
+    eventually("the refund", async || shop.gateway_balance().await == 0).await;
 }
 
 #[tokio::test]
@@ -174,9 +185,25 @@ async fn key_expires_after_a_day() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn expired_keys_are_deleted_beside_an_open_transaction_on_every_database_server() {
+    for engine in [DatabaseEngine::MariaDb, DatabaseEngine::MySql, DatabaseEngine::Postgres] {
+        let database = TestDatabase::on(engine).await;
+        let expired = "INSERT INTO idempotency_keys VALUES ('ann', 'a', '', '', 1), ('ann', 'c', '', '', 1)";
+        database.db.execute_unprepared(expired).await.unwrap();
+        let open = database.db.begin().await.unwrap();
+        open.execute_unprepared("INSERT INTO idempotency_keys VALUES ('ann', 'b', '', '', 1800000000000)")
+            .await
+            .unwrap();
+        expiry::delete_expired_rows(&database.db, 1_800_000_000_000).await.unwrap();
+        open.commit().await.unwrap();
+        database.db.execute_unprepared(expired).await.expect("the keys are free again");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn metrics_count_requests_transactions_and_deliveries() {
     let shop = TestShop::open().await;
-    shop.callback(&shop.order_to_pay("ann").await).await;
+    shop.webhook(&shop.order_to_pay("ann").await).await;
     for line in [
         r#"http_request_duration_seconds_count{route="/orders/{id}/pay",status="202"} 1"#,
         r#"txn_outcome_total{group="order-service",outcome="committed"} 2"#,

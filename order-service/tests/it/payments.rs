@@ -1,58 +1,202 @@
-//! Payments from the callback to the red packet, with a real broker in this process.
+//! Payments from the request to the red packet, with a real broker in this process.
 
 use mq_admin::Admin;
 use mq_client::ClientOptions;
-use mq_test_support::eventually;
+use mq_test_support::{eventually, matching};
 use order_service::orders::reader::Order;
-use order_service::orders::tables::OrderState;
+use order_service::orders::tables::{OrderState, PaymentState};
 use sea_orm::ConnectionTrait;
-use serde_json::json;
+use serde_json::{Value, json};
+use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::events::{self, OrderRefund, OrderTask, tag};
-use shop_platform::gateway::{ChargeReport, ChargeRequest};
-use shop_simulators::gateway::GatewayFaultPlan;
+use shop_platform::gateway::{GatewayClient, NewPayment};
+use shop_simulators::gateway::tables::intent::IntentStatus;
+use shop_simulators::gateway::{ALIPAY, CARD, DECLINED_CARD, GatewayFaultPlan, PROCESSING_ACCOUNT, SECURE_CARD};
 use tokio::task::JoinSet;
 use txn_sdk::PublishMode;
 
-use crate::shop::{DAY, NO_CALLBACKS, ShopServices, SignatureParts, TestShop, cluster};
+use crate::shop::{
+    DAY, ShopServices, TestPayment, TestShop, WEBHOOK_SECRET, cluster, event, gateway_options, no_webhooks, sign,
+    status_and_name,
+};
 use crate::support::{DatabaseEngine, collect};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callback_takes_effect_once_when_authentic() {
+async fn webhook_takes_effect_once_when_authentic() {
     let shop = TestShop::open().await;
-    let right = shop.order_to_pay("ann").await;
-    let dearer = ChargeReport { amount_minor: 1001, ..right.clone() };
-    let cheaper = ChargeReport { amount_minor: 1, ..right.clone() };
-    let negative = ChargeReport { amount_minor: -1000, ..right.clone() };
-    let dollars = ChargeReport { currency: "USD".into(), ..right.clone() };
-    let nobodys = ChargeReport { order_id: "nobody".into(), ..right.clone() };
-    let unpaid = ChargeReport { pay_id: "nothing".into(), ..right.clone() };
-    let again = ChargeReport { charge_id: "another".into(), ..right.clone() };
-    let stamp = |nonce| SignatureParts { secret: "shared", age_s: 0, nonce };
+    let charge = shop.order_to_pay("ann").await;
+    let unpaid = shop.order_to_approve("ann").await;
+    let succeeded = |payment: &TestPayment| event("payment_intent.succeeded", &payment.gateway_id);
+    let signed = |body: String| (sign(WEBHOOK_SECRET, 0, &body), body);
+    let right = succeeded(&charge);
+    let with_two_secrets = sign(WEBHOOK_SECRET, 0, &right).replace(",v1=", ",v1=00,v0=00,v1=");
     let cases = [
-        (&right, SignatureParts { secret: "guessed", ..stamp("n1") }, 401, "forged_callback"),
-        (&right, SignatureParts { age_s: 302, ..stamp("n2") }, 401, "stale_callback"),
-        (&right, SignatureParts { age_s: -400, ..stamp("n3") }, 401, "stale_callback"),
-        (&dearer, stamp("n4"), 422, "wrong_amount"),
-        (&cheaper, stamp("n5"), 422, "wrong_amount"),
-        (&negative, stamp("n6"), 422, "wrong_amount"),
-        (&dollars, stamp("n7"), 422, "wrong_currency"),
-        (&nobodys, stamp("n8"), 404, "unknown_order"),
-        (&unpaid, stamp("n9"), 404, "unknown_order"),
-        (&right, stamp("n4"), 409, "replayed_callback"),
-        (&right, stamp("n10"), 200, "paid"),
-        (&right, stamp("n10"), 409, "replayed_callback"),
-        (&right, stamp("n11"), 200, "already_processed"),
-        (&dearer, stamp("n12"), 422, "wrong_amount"),
-        (&again, stamp("n13"), 409, "settled_by_another_charge"),
+        ((sign("guessed", 0, &right), right.clone()), 401, "forged_webhook"),
+        ((String::new(), right.clone()), 401, "forged_webhook"),
+        ((sign(WEBHOOK_SECRET, 0, &succeeded(&unpaid)), right.clone()), 401, "forged_webhook"),
+        ((sign(WEBHOOK_SECRET, 400, &right), right.clone()), 401, "stale_webhook"),
+        ((sign(WEBHOOK_SECRET, -400, &right), right.clone()), 401, "stale_webhook"),
+        (signed("{}".into()), 400, "invalid_body"),
+        (signed(event("customer.created", &charge.gateway_id)), 200, "ignored"),
+        (signed(succeeded(&unpaid)), 200, "unchanged"),
+        ((with_two_secrets, right.clone()), 200, "paid"),
+        (signed(right.clone()), 200, "unchanged"),
+        (signed(event("payment_intent.payment_failed", &charge.gateway_id)), 200, "unchanged"),
     ];
-    for (charged, stamp, status, name) in cases {
-        let before = shop.state("ann", &right.order_id).await;
-        assert_eq!(shop.callback_with(charged, stamp).await, (status, name.to_owned()), "{}", stamp.nonce);
-        let after = shop.state("ann", &right.order_id).await;
-        assert_eq!(before != after, name == "paid", "{} changed the order", stamp.nonce);
+    for ((signature, body), status, name) in cases {
+        let before = shop.state("ann", &charge.order_id).await;
+        assert_eq!(shop.post_webhook(&signature, body.clone()).await, (status, name.to_owned()), "{signature} {body}");
+        assert_eq!(before != shop.state("ann", &charge.order_id).await, name == "paid", "{signature} {body}");
     }
     eventually("the red packet", async || shop.packets().await == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buyer_approves_on_the_gateways_page_and_comes_back() {
+    let shop = TestShop::open().await;
+    shop.plan_faults(GatewayFaultPlan::default()).await;
+    for method in [ALIPAY, SECURE_CARD] {
+        let order_id = shop.place("ann", method).await.row.id;
+        let started: Value = shop.pay_by(method, "ann", &order_id).await.json().await.unwrap();
+        assert_eq!(
+            shop.pay_by(method, "ann", &order_id).await.json::<Value>().await.unwrap(),
+            started,
+            "a repeat continues"
+        );
+        let page = shop.http.get(started["redirect_url"].as_str().unwrap()).send().await.unwrap().text().await.unwrap();
+        assert!(page.contains("10.00 CNY"), "{page}");
+        assert_eq!(shop.gateway_balance().await, if method == ALIPAY { 0 } else { 1_000 });
+        let payment = TestPayment { order_id, gateway_id: started["gateway_id"].as_str().unwrap().into() };
+        assert_eq!(shop.decide_on_page(&payment, true).await, format!("{}/livez", shop.url()));
+        shop.until_state("ann", &payment.order_id, OrderState::Paid).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buyer_is_told_of_a_decline_and_can_try_again() {
+    use PaymentState::{Cancelled, Declined, Paid};
+    let shop = TestShop::open().await;
+    let first = shop.order_to_approve("ann").await;
+    let id = &first.order_id;
+    // The webhook of this decline is lost.
+    shop.decide_on_page(&first, false).await;
+    let attempts = [
+        (ALIPAY, 202, "-"),
+        (DECLINED_CARD, 402, "payment_declined"),
+        ("pm_unknown", 422, "payment_rejected"),
+        ("two words", 422, "payment_rejected"),
+    ];
+    for (method, status, name) in attempts {
+        assert_eq!(status_and_name(shop.pay_by(method, "ann", id).await).await, (status, name.to_owned()), "{method}");
+    }
+    let no_return_url = shop.post("ann", &format!("orders/{id}/pay"), &json!({ "method": ALIPAY })).await;
+    assert!(no_return_url.text().await.unwrap().contains("needs a return_url"));
+    shop.plan_faults(GatewayFaultPlan::default()).await;
+    shop.start_payment("ann", id).await;
+    shop.until_payments("ann", id, &[Declined, Cancelled, Declined, Declined, Paid]).await;
+    assert_eq!(shop.payments("ann", id).await[0].failure.as_deref(), Some("The payment was declined."));
+    assert_eq!((shop.state("ann", id).await, shop.gateway_balance().await), (OrderState::Paid, 1_000));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn order_has_at_most_ten_payments() {
+    let shop = TestShop::open().await;
+    let id = shop.place("ann", "k").await.row.id;
+    for attempt in 1..=11 {
+        let expected = if attempt <= 10 { "payment_declined" } else { "too_many_payments" };
+        assert_eq!(status_and_name(shop.pay_by(DECLINED_CARD, "ann", &id).await).await.1, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buyer_who_pays_again_is_charged_once() {
+    let shop = TestShop::open().await;
+    let id = shop.place("ann", "k").await.row.id;
+    shop.plan_faults(GatewayFaultPlan { reject_charges: 1, ..no_webhooks() }).await;
+    assert_eq!(status_and_name(shop.pay_by(CARD, "ann", &id).await).await, (502, "gateway_unavailable".into()));
+    for method in [CARD, CARD, ALIPAY] {
+        assert_eq!(shop.pay_by(method, "ann", &id).await.status(), 202);
+        assert_eq!((shop.payments("ann", &id).await.len(), shop.gateway_balance().await), (1, 1_000), "{method}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelling_an_order_cancels_its_payment() {
+    let shop = TestShop::open().await;
+    let payment = shop.order_to_approve("ann").await;
+    let cancel = format!("orders/{}/cancel", payment.order_id);
+    shop.plan_faults(GatewayFaultPlan { reject_cancellations: 1, ..no_webhooks() }).await;
+    assert_eq!(shop.act("ann", &cancel).await, (502, "gateway_unavailable".into()));
+    assert_eq!(shop.state("ann", &payment.order_id).await, OrderState::Created);
+    assert_eq!(shop.act("ann", &cancel).await.0, 200);
+    let page = shop.http.get(format!("{}/checkout/{}", shop.gateway_url, payment.gateway_id)).send().await.unwrap();
+    assert_eq!(page.url().path(), "/livez", "the gateway's page leads back to the shop");
+    shop.decide_on_page(&payment, true).await;
+    assert_eq!(shop.at_gateway(&payment.gateway_id).await.status, IntentStatus::Canceled);
+    assert_eq!(shop.payments("ann", &payment.order_id).await[0].state, PaymentState::Cancelled);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn order_stays_open_while_the_bank_processes_its_payment() {
+    let shop = TestShop::open().await;
+    let id = shop.place("ann", "k").await.row.id;
+    for method in [PROCESSING_ACCOUNT, CARD] {
+        assert_eq!(shop.pay_by(method, "ann", &id).await.status(), 202);
+    }
+    assert_eq!(shop.act("ann", &format!("orders/{id}/cancel")).await, (409, "payment_under_way".into()));
+    assert_eq!((shop.payments("ann", &id).await.len(), shop.gateway_balance().await), (1, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn order_closes_although_the_gateway_does_not_know_its_payment() {
+    let shop = TestShop::open().await;
+    let id = shop.order_to_approve("ann").await.order_id;
+    shop.gateway_db.execute_unprepared("DELETE FROM payment_intents").await.unwrap();
+    shop.fire_close_timer(&id).await;
+    shop.until_state("ann", &id, OrderState::Closed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_charge_is_refunded_and_its_order_stays_paid() {
+    let shop = TestShop::open().await;
+    let first = shop.order_to_pay("ann").await;
+    shop.webhook(&first).await;
+    shop.plan_faults(GatewayFaultPlan::default()).await;
+    let staff = GatewayClient::new(gateway_options(&shop.gateway_url), Clock::system()).unwrap();
+    let again = NewPayment { order_id: &first.order_id, amount_minor: 1_000, currency: "CNY", method: CARD };
+    let gateway_id = staff.create(again, "again").await.unwrap();
+    staff.confirm(&gateway_id, None).await.unwrap();
+    shop.until_payments("ann", &first.order_id, &[PaymentState::Paid, PaymentState::Refunded]).await;
+    shop.webhook(&TestPayment { gateway_id, ..first.clone() }).await;
+    assert_eq!(shop.state("ann", &first.order_id).await, OrderState::Paid);
+    assert_eq!((shop.at_gateway(&first.gateway_id).await.kept_minor(), shop.gateway_balance().await), (1_000, 1_000));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn charges_of_other_applications_are_left_alone() {
+    let shop = TestShop::open().await;
+    let other = GatewayClient::new(gateway_options(&shop.gateway_url), Clock::system()).unwrap();
+    for (order_id, expected) in [("", (200, "ignored")), ("elsewhere", (200, "unknown_order"))] {
+        let new = NewPayment { order_id, amount_minor: 1_000, currency: "CNY", method: CARD };
+        let gateway_id = other.create(new, &format!("key-{order_id}")).await.unwrap();
+        other.confirm(&gateway_id, None).await.unwrap();
+        let (status, name) = shop.webhook(&TestPayment { order_id: order_id.into(), gateway_id }).await;
+        assert_eq!((status, name.as_str()), expected);
+    }
+    let report: Value = shop.post("op", "reconciliation?all=true", &json!({})).await.json().await.unwrap();
+    assert_eq!((report["problems"].as_array().unwrap().len(), shop.gateway_balance().await), (1, 2_000), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn charge_that_is_one_cent_short_is_refunded_and_its_order_ends() {
+    let shop = TestShop::open().await;
+    shop.plan_faults(GatewayFaultPlan { short_charges: 1, ..no_webhooks() }).await;
+    let id = shop.order_to_pay("ann").await.order_id;
+    shop.fire_close_timer(&id).await;
+    shop.until_state("ann", &id, OrderState::Closed).await;
+    shop.until_payments("ann", &id, &[PaymentState::Refunded]).await;
+    assert_eq!((shop.payments("ann", &id).await[0].refunded_minor, shop.gateway_balance().await), (999, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,9 +211,9 @@ async fn payments_that_wait_for_sqlites_write_lock_leave_connections_for_reads()
         assert_eq!(shop.state("ann", &order_id).await, OrderState::Created);
     }
     write_lock.rollback().await.unwrap();
-    let mut pay_ids = payments.join_all().await;
-    pay_ids.dedup();
-    assert_eq!(pay_ids.len(), 1);
+    let mut ids = payments.join_all().await;
+    ids.dedup();
+    assert_eq!(ids.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,98 +231,61 @@ async fn long_poll_returns_when_the_order_is_paid() {
     let order_path = format!("{path}?wait=60");
     let packet_path = format!("{}?wait=60", charged.order_id);
     let (order, packet, called) =
-        tokio::join!(shop.get("ann", &order_path), shop.packet("ann", &packet_path), shop.callback(&charged));
+        tokio::join!(shop.get("ann", &order_path), shop.packet("ann", &packet_path), shop.webhook(&charged));
     assert_eq!(called, (200, "paid".into()));
     assert_eq!(order.json::<Order>().await.unwrap().row.state, OrderState::Paid);
     assert_eq!(packet["order_id"], charged.order_id.as_str());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parallel_callbacks_about_one_charge_all_succeed_and_issue_one_packet() {
+async fn parallel_webhooks_about_one_charge_all_succeed_and_issue_one_packet() {
     let shop = std::sync::Arc::new(TestShop::open().await);
     let charged = shop.order_to_pay("ann").await;
     let mut calls = JoinSet::new();
     for _ in 0..20 {
         let shop = shop.clone();
         let charged = charged.clone();
-        calls.spawn(async move { shop.callback(&charged).await });
+        calls.spawn(async move { shop.webhook(&charged).await });
     }
     let replies = calls.join_all().await;
     assert_eq!(replies.iter().filter(|it| **it == (200, "paid".into())).count(), 1, "{replies:?}");
-    assert_eq!(replies.iter().filter(|it| **it == (200, "already_processed".into())).count(), 19, "{replies:?}");
+    assert_eq!(replies.iter().filter(|it| **it == (200, "unchanged".into())).count(), 19, "{replies:?}");
     let other = shop.order_to_pay("bob").await;
-    shop.callback(&other).await;
+    shop.webhook(&other).await;
     eventually("both packets", async || shop.packets().await == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_one_wins_when_payment_and_cancellation_race() {
     const ORDERS: usize = 24;
-    let shop = std::sync::Arc::new(TestShop::open().await);
-    let mut races = JoinSet::new();
-    for _ in 0..ORDERS {
-        let shop = shop.clone();
-        races.spawn(async move {
-            let charged = shop.order_to_pay("ann").await;
-            let path = format!("orders/{}/cancel", charged.order_id);
-            // Both sides try again while the shop has no time for them.
-            let pay = async {
-                loop {
-                    match shop.callback(&charged).await {
-                        (503, _) => {}
-                        response => return response,
-                    }
-                }
-            };
-            let cancel = async {
-                loop {
-                    match shop.post("ann", &path, &json!({})).await.status().as_u16() {
-                        503 => {}
-                        status => return status,
-                    }
-                }
-            };
-            let (paid, cancelled) = tokio::join!(pay, cancel);
-            (shop.state("ann", &charged.order_id).await, paid, cancelled, charged.pay_id)
+    let shop = &TestShop::open().await;
+    let races = (0..ORDERS).map(|number| async move {
+        let id = shop.place("ann", &number.to_string()).await.row.id;
+        let path = format!("orders/{id}/cancel");
+        // Both sides try again while the shop has no time for them, or has not decided.
+        let pay = eventually("the payment", async || !shop.pay_by(CARD, "ann", &id).await.status().is_server_error());
+        let cancel = eventually("the cancellation", async || {
+            matching(shop.act("ann", &path).await, |(status, name)| *status == 200 || name == "already_paid")
         });
-    }
-    let mut paid_orders = 0;
-    let mut expected_refunds = Vec::new();
-    for (state, paid, cancelled, pay_id) in races.join_all().await {
-        match state {
-            OrderState::Paid => {
-                assert_eq!((paid, cancelled), ((200, "paid".into()), 409));
-                paid_orders += 1;
-            }
-            OrderState::Closed => {
-                assert_eq!((paid, cancelled), ((200, "refund_due".into()), 200));
-                expected_refunds.push(pay_id);
-            }
-            other => panic!("{other:?}"),
-        }
-    }
-    eventually("every late charge is refunded", async || {
-        for pay_id in &expected_refunds {
-            if shop.charges.for_payment(pay_id).await.unwrap().refunded_ms.is_none() {
-                return false;
-            }
-        }
-        shop.charges.totals().await.unwrap().refunded == expected_refunds.len() as u64
-    })
-    .await;
+        let ((), (cancelled, _)) = tokio::join!(pay, cancel);
+        assert_eq!(shop.state("ann", &id).await, if cancelled == 200 { OrderState::Closed } else { OrderState::Paid });
+        i64::from(cancelled != 200)
+    });
+    let paid_orders: i64 = futures_util::future::join_all(races).await.into_iter().sum();
+    assert_eq!(shop.gateway_balance().await, paid_orders * 1_000, "no closed order was charged");
     eventually("a packet for each paid order", async || shop.packets().await == paid_orders).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callback_fails_until_the_broker_is_available() {
+async fn webhook_fails_until_the_broker_is_available() {
     let mut shop = TestShop::open().await;
     let charged = shop.order_to_pay("ann").await;
     shop.cluster.stop_broker().await.unwrap();
-    let (status, name) = shop.callback(&charged).await;
+    let (status, name) = shop.webhook(&charged).await;
     assert_eq!((status, name.as_str()), (503, "queue_unavailable"));
     assert_eq!(shop.state("ann", &charged.order_id).await, OrderState::Created);
     shop.cluster.restart().await.unwrap();
-    eventually("paid in the end", async || shop.callback(&charged).await.0 == 200).await;
+    eventually("paid in the end", async || shop.webhook(&charged).await.0 == 200).await;
     eventually("the red packet", async || shop.packets().await == 1).await;
 }
 
@@ -187,9 +294,9 @@ async fn outbox_keeps_a_payment_until_the_broker_is_available() {
     let mut cluster = cluster().await;
     cluster.stop_broker().await.unwrap();
     let shop = ShopServices::open(DatabaseEngine::Sqlite, &cluster.name_servers(), DAY, PublishMode::Outbox).await;
-    shop.plan_faults(NO_CALLBACKS).await;
+    shop.plan_faults(no_webhooks()).await;
     let charged = shop.order_to_pay("ann").await;
-    assert_eq!(shop.callback(&charged).await.1, "paid");
+    assert_eq!(shop.webhook(&charged).await.1, "paid");
     cluster.restart().await.unwrap();
     eventually("the red packet", async || shop.packets().await == 1).await;
 }
@@ -201,7 +308,7 @@ async fn refund_event_says_whether_the_order_was_shipped() {
     for is_shipped in [false, true] {
         let charge = shop.order_to_pay("ann").await;
         let id = &charge.order_id;
-        assert_eq!(shop.callback(&charge).await.1, "paid");
+        assert_eq!(shop.webhook(&charge).await.1, "paid");
         if is_shipped {
             shop.ship("ann", id).await;
         }
@@ -219,7 +326,7 @@ async fn refund_event_says_whether_the_order_was_shipped() {
 async fn the_timeline_of_an_order_leads_from_the_request_to_the_effects() {
     let shop = TestShop::open().await;
     let charge = shop.order_to_pay("ann").await;
-    assert_eq!(shop.callback(&charge).await.1, "paid");
+    assert_eq!(shop.webhook(&charge).await.1, "paid");
     let path = format!("orders/{}/timeline", charge.order_id);
     let steps = async || -> Vec<(String, String)> {
         let explained: serde_json::Value = shop.get("ann", &path).await.json().await.unwrap();
@@ -229,7 +336,7 @@ async fn the_timeline_of_an_order_leads_from_the_request_to_the_effects() {
     };
     let expected = [
         ("cause", "POST /orders"),
-        ("cause", "POST /gateway/callback"),
+        ("cause", "POST /gateway/webhook"),
         ("half", "half message 1 for ORDER_EVENTS"),
         ("verdict", "committed"),
         ("visible", "of ORDER_EVENTS"),
@@ -258,7 +365,7 @@ async fn unpaid_order_is_closed_by_its_timer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn timer_pays_a_charged_order_whose_callback_is_lost() {
+async fn timer_pays_a_charged_order_whose_webhook_is_lost() {
     let shop = TestShop::open().await;
     let id = shop.order_to_pay("ann").await.order_id;
     shop.fire_close_timer(&id).await;
@@ -270,9 +377,9 @@ async fn timer_pays_a_charged_order_whose_callback_is_lost() {
 async fn order_stays_open_until_the_gateway_has_cancelled_its_payment() {
     let shop = TestShop::open().await;
     let timers = collect::<OrderTask>(&shop.cluster.name_servers(), events::ORDER_CLOSE_DUE);
-    shop.plan_faults(GatewayFaultPlan { reject_charges: 1, reject_cancellations: u32::MAX, ..NO_CALLBACKS }).await;
+    shop.plan_faults(GatewayFaultPlan { reject_charges: 1, reject_cancellations: u32::MAX, ..no_webhooks() }).await;
     let id = shop.place("ann", "k").await.row.id;
-    assert_eq!(shop.act("ann", &format!("orders/{id}/pay")).await.1, "gateway_unavailable");
+    assert_eq!(status_and_name(shop.pay_by(CARD, "ann", &id).await).await.1, "gateway_unavailable");
     shop.fire_close_timer(&id).await;
     eventually("a second retry", async || {
         assert_eq!(shop.state("ann", &id).await, OrderState::Created);
@@ -280,24 +387,17 @@ async fn order_stays_open_until_the_gateway_has_cancelled_its_payment() {
     })
     .await;
 
-    shop.plan_faults(NO_CALLBACKS).await;
+    shop.plan_faults(no_webhooks()).await;
     shop.until_state("ann", &id, OrderState::Closed).await;
-    let payment: serde_json::Value = shop.get("ann", &format!("orders/{id}/payment")).await.json().await.unwrap();
-    let delayed = ChargeRequest {
-        pay_id: payment["id"].as_str().unwrap().into(),
-        order_id: id,
-        amount_minor: 1_000,
-        currency: "CNY".into(),
-        callback_url: shop.url().into(),
-    };
-    assert!(shop.charges.charge(&delayed).await.unwrap_err().to_string().ends_with("was cancelled"));
+    let payment = shop.payments("ann", &id).await.remove(0);
+    assert_eq!(shop.at_gateway(&payment.gateway_id).await.status, IntentStatus::Canceled);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn buyer_cannot_return_an_order_whose_coupon_is_spent() {
     let shop = TestShop::open().await;
     let charge = shop.order_to_pay("ann").await;
-    shop.callback(&charge).await;
+    shop.webhook(&charge).await;
     shop.ship("ann", &charge.order_id).await;
     let usable = async || shop.get("ann", "coupons").await.json::<Vec<serde_json::Value>>().await.unwrap().pop();
     let coupon = eventually("the coupon", &usable).await;
@@ -317,9 +417,10 @@ async fn buyer_cannot_return_an_order_whose_coupon_is_spent() {
 async fn reconciliation_reads_a_page_with_one_query_from_its_stored_cursor() {
     let shop = TestShop::open().await;
     for _ in 0..20 {
-        shop.callback(&shop.order_to_pay("ann").await).await;
+        shop.webhook(&shop.order_to_pay("ann").await).await;
     }
-    shop.gateway_db.execute_unprepared("UPDATE charges SET changed_ms = 1000").await.unwrap();
+    shop.gateway_db.execute_unprepared("UPDATE events SET created_ms = 1000").await.unwrap();
+    shop.payment_reads.store(0, std::sync::atomic::Ordering::Relaxed);
     let compared = async |path| {
         shop.post("op", path, &json!({})).await.json::<serde_json::Value>().await.unwrap()["charges"].take()
     };
@@ -330,10 +431,10 @@ async fn reconciliation_reads_a_page_with_one_query_from_its_stored_cursor() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callback_that_its_refund_has_overtaken_is_accepted_without_effect() {
+async fn charge_that_was_refunded_before_its_webhook_pays_no_order() {
     let shop = TestShop::open().await;
     let charge = shop.order_to_pay("ann").await;
-    assert_eq!(shop.callback(&ChargeReport { refunded: true, ..charge.clone() }).await.0, 200);
-    assert_eq!(shop.callback(&charge).await.0, 200);
+    shop.refund_at_the_gateway(&charge.gateway_id).await;
+    assert_eq!(shop.webhook(&charge).await.0, 200);
     assert_eq!(shop.state("ann", &charge.order_id).await, OrderState::Created);
 }

@@ -8,15 +8,21 @@ use sea_orm::ConnectionTrait;
 use serde_json::json;
 use shop_platform::events::Purchase;
 use shop_platform::http::ADMIN_HEADER;
+use shop_platform::sales::SaleWithStats;
 use tokio::task::JoinSet;
 
 use crate::shop::{ADMIN, ShopServices, TestShop, status_and_name};
 use crate::support::DatabaseEngine;
 
-async fn set_total(shop: &ShopServices, product: &str, units: i64) {
+/// Returns the name of the rejection, or `-`.
+async fn try_set_total(shop: &ShopServices, product: &str, units: i64) -> String {
     let request = shop.request(Method::PUT, "", &format!("products/{product}")).header(ADMIN_HEADER, ADMIN);
     let new = json!({ "name": product, "price_minor": 1_000, "total_units": units });
-    request.json(&new).send().await.unwrap().error_for_status().unwrap();
+    status_and_name(request.json(&new).send().await.unwrap()).await.1
+}
+
+async fn set_total(shop: &ShopServices, product: &str, units: i64) {
+    assert_eq!(try_set_total(shop, product, units).await, "-");
 }
 
 /// Returns the units that are held, sold and left.
@@ -35,7 +41,7 @@ async fn stock_follows_each_step_of_an_order_once() {
     shop.place("bob", "key").await;
     assert_eq!(stock(&shop, "book").await, [2, 0, 3]);
     for _ in 0..2 {
-        shop.callback(&charge).await;
+        shop.webhook(&charge).await;
         assert_eq!(stock(&shop, "book").await, [1, 1, 3]);
     }
     set_total(&shop, "book", 6).await;
@@ -78,9 +84,10 @@ async fn shipped_unit_is_restocked_with_its_goods_and_not_with_its_refund() {
     let shop = TestShop::open().await;
     set_total(&shop, "book", 1).await;
     let charge = shop.order_to_pay("ann").await;
-    shop.callback(&charge).await;
+    shop.webhook(&charge).await;
     shop.ship("ann", &charge.order_id).await;
-    shop.callback(&shop.charges.refund(&charge.pay_id).await.unwrap().report()).await;
+    shop.refund_at_the_gateway(&charge.gateway_id).await;
+    shop.webhook(&charge).await;
     assert_eq!(shop.state("ann", &charge.order_id).await, OrderState::Refunded);
     assert_eq!(stock(&shop, "book").await, [0, 1, 0]);
     for _ in 0..2 {
@@ -93,20 +100,26 @@ async fn shipped_unit_is_restocked_with_its_goods_and_not_with_its_refund() {
 async fn sale_takes_its_units_from_the_product_and_returns_the_rest() {
     let shop = TestShop::open().await;
     let sale = json!({ "id": "s", "product": "book", "unit_price_minor": 1, "units": 3 });
+    set_total(&shop, "book", 0).await;
     set_total(&shop, "book", 1).await;
-    shop.callback(&shop.order_to_pay("ann").await).await;
+    shop.webhook(&shop.order_to_pay("ann").await).await;
     // The step, its rejection, and the units that are held, sold and left afterwards.
     for (step, rejection, expected) in [
         ("create", "sold_out", [0, 1, 0]),
         ("total 5", "-", [0, 1, 4]),
         ("create", "-", [0, 1, 1]),
         ("create", "-", [0, 1, 1]),
+        ("gate", "-", [0, 1, 1]),
+        ("total 3", "units_in_use", [0, 1, 1]),
+        ("release 3", "-", [0, 1, 1]),
         ("top-up first", "-", [0, 1, 0]),
         ("top-up second", "sold_out", [0, 1, 0]),
         ("buy bob", "-", [1, 1, 0]),
         ("buy cat", "-", [2, 1, 0]),
         ("cancel bob", "-", [1, 1, 0]),
-        ("stop", "-", [1, 1, 3]),
+        ("stop", "-", [1, 1, 0]),
+        ("release 2", "-", [1, 1, 0]),
+        ("release 3", "-", [1, 1, 3]),
         ("cancel cat", "-", [0, 1, 4]),
         ("buy dan", "-", [1, 1, 3]),
         ("total 2", "-", [1, 1, 0]),
@@ -117,10 +130,13 @@ async fn sale_takes_its_units_from_the_product_and_returns_the_rest() {
     ] {
         let seen = match step.split_once(' ').unwrap_or((step, "")) {
             ("create", _) => status_and_name(shop.post("op", "sales", &sale).await).await.1,
-            ("total", units) => {
-                set_total(&shop, "book", units.parse().unwrap()).await;
-                "-".to_owned()
+            ("total", units) => try_set_total(&shop, "book", units.parse().unwrap()).await,
+            ("release", left_units) => {
+                let sale: SaleWithStats = shop.get("op", "sales/s").await.json().await.unwrap();
+                let gate = json!({ "revision": sale.sale.revision, "left_units": left_units.parse::<i64>().unwrap() });
+                status_and_name(shop.post("op", "sales/s/release", &gate).await).await.1
             }
+            ("gate", _) => status_and_name(shop.post("op", "sales/s/gate-plan", &json!({ "epoch": 0 })).await).await.1,
             ("top-up", key) => {
                 let request = shop.request(Method::POST, "", "sales/s/top-up").header(ADMIN_HEADER, ADMIN);
                 let request = request.header("idempotency-key", key).json(&json!({ "units": 1 }));
@@ -132,7 +148,7 @@ async fn sale_takes_its_units_from_the_product_and_returns_the_rest() {
                     sale_id: "s".into(),
                     user_id: user.into(),
                     quantity: 1,
-                    epoch: 0,
+                    epoch: 1,
                 };
                 crate::stock::place(&shop.orders_db, &purchase).await.unwrap_or("-".into())
             }
@@ -142,5 +158,5 @@ async fn sale_takes_its_units_from_the_product_and_returns_the_rest() {
         assert_eq!((seen.as_str(), stock(&shop, "book").await), (rejection, expected), "{step}");
     }
     shop.orders_db.execute_unprepared("UPDATE sales SET ends_ms = 1").await.unwrap();
-    eventually("the ended sale returns its units", async || stock(&shop, "book").await == [1, 1, 3]).await;
+    eventually("a sale that ended long ago returns its units", async || stock(&shop, "book").await == [1, 1, 3]).await;
 }

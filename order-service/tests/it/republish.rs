@@ -17,7 +17,7 @@ use crate::shop::TestShop;
 async fn each_order_of_the_time_span_gets_the_message_of_its_state_again() {
     let shop = TestShop::open().await;
     let paid = shop.order_to_pay("ann").await;
-    assert_eq!(shop.callback(&paid).await.0, 200);
+    assert_eq!(shop.webhook(&paid).await.0, 200);
     let cancelled = shop.place("bob", "cancelled").await.row.id;
     assert_eq!(shop.post("bob", &format!("orders/{cancelled}/cancel"), &json!({})).await.status(), 200);
     let unpaid = shop.place("cleo", "unpaid").await.row;

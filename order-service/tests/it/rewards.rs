@@ -75,15 +75,7 @@ impl RewardsFixture {
     }
 
     async fn pay_with_message_born_at(&self, order_id: &str, user_id: &str, amount_minor: i64, born: UnixMillis) {
-        let paid = OrderPaid {
-            order_id: order_id.into(),
-            user_id: user_id.into(),
-            sale_id: None,
-            items: Vec::new(),
-            amount_minor,
-            currency: "CNY".into(),
-            paid_ms: Clock::system().now_ms(),
-        };
+        let paid = paid(order_id, user_id, amount_minor);
         self.orders.send(plain_event(tag::PAID, order_id, &paid).born_at(born)).await.unwrap();
     }
 
@@ -147,6 +139,18 @@ impl RewardsFixture {
             matching(packet().await, |packet| packet.state == state)
         })
         .await
+    }
+}
+
+fn paid(order_id: &str, user_id: &str, amount_minor: i64) -> OrderPaid {
+    OrderPaid {
+        order_id: order_id.into(),
+        user_id: user_id.into(),
+        sale_id: None,
+        items: Vec::new(),
+        amount_minor,
+        currency: "CNY".into(),
+        paid_ms: Clock::system().now_ms(),
     }
 }
 
@@ -215,6 +219,17 @@ on_each_database! {
     every_friend_opens_one_share_and_the_money_adds_up_on_mariadb: MariaDb,
     every_friend_opens_one_share_and_the_money_adds_up_on_mysql: MySql,
     every_friend_opens_one_share_and_the_money_adds_up_on_postgres: Postgres
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_whole_unit_of_the_currency_earns_a_point() {
+    let rewards = RewardsFixture::open(DatabaseEngine::Sqlite, DAY).await;
+    for (currency, points) in [("JPY", 5_000), ("CNY", 50), ("KWD", 5)] {
+        let paid = OrderPaid { currency: currency.into(), ..paid(currency, currency, 5_000) };
+        rewards.orders.send(plain_event(tag::PAID, currency, &paid)).await.unwrap();
+        let account = async || matching(rewards.points(currency).await, |account| !account.entries.is_empty());
+        assert_eq!(eventually("the points", account).await.balance, points, "{currency}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

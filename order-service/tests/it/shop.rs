@@ -5,23 +5,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mq_client::Producer;
-use mq_test_support::eventually;
+use mq_test_support::{equal, eventually};
 use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
 use order_service::orders::reader::Order;
 use order_service::orders::service::{self, OrderServiceOptions};
-use order_service::orders::tables::OrderState;
+use order_service::orders::tables::{OrderState, PaymentState, payment};
 use order_service::red_packets;
 use order_service::red_packets::totals::RedPacketTotals;
 use reqwest::{Client, Method, RequestBuilder, Response};
-use sea_orm::DatabaseConnection;
+use sea_orm::{DatabaseConnection, EntityTrait};
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::events::{self, ParcelSent};
-use shop_platform::gateway::ChargeReport;
+use shop_platform::gateway::GatewayOptions;
 use shop_platform::http::{ADMIN_HEADER, http_client};
-use shop_platform::signature::{NONCE_HEADER, SIGNATURE_HEADER, Secret, TIMESTAMP_HEADER};
-use shop_simulators::gateway::{ChargeStore, GatewayFaultPlan, GatewaySimulator, GatewaySimulatorOptions};
+use shop_platform::signature::Secret;
+use shop_simulators::gateway::tables::intent;
+use shop_simulators::gateway::{ALIPAY, CARD, GatewayFaultPlan, GatewaySimulator, GatewaySimulatorOptions};
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use txn_sdk::PublishMode;
@@ -32,18 +33,25 @@ use crate::support::{DatabaseEngine, EmptyDatabase, access, context, fill_catalo
 pub(crate) const ADMIN: &str = "admin";
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Every callback of the gateway is lost, so that a test can send its own.
-pub(crate) const NO_CALLBACKS: GatewayFaultPlan = GatewayFaultPlan {
-    reject_charges: 0,
-    hang_charges: 0,
-    reject_refunds: 0,
-    hang_refunds: 0,
-    hide_refunds: 0,
-    reject_cancellations: 0,
-    lose_callbacks: u32::MAX,
-    repeat_callbacks: 0,
-    drop_callbacks: 0,
-};
+/// localstripe wants the prefix.
+pub(crate) const API_KEY: &str = "sk_test_checkback";
+pub(crate) const WEBHOOK_SECRET: &str = "shared";
+
+/// Every webhook of the gateway is lost, so that a test can send its own.
+pub(crate) fn no_webhooks() -> GatewayFaultPlan {
+    GatewayFaultPlan { lose_webhooks: u32::MAX, ..GatewayFaultPlan::default() }
+}
+
+pub(crate) fn gateway_options(url: &str) -> GatewayOptions {
+    GatewayOptions { url: url.to_owned(), api_key: Secret::new(API_KEY), webhook_secret: Secret::new(WEBHOOK_SECRET) }
+}
+
+/// A payment that has started.
+#[derive(Clone, Debug)]
+pub(crate) struct TestPayment {
+    pub(crate) order_id: String,
+    pub(crate) gateway_id: String,
+}
 
 /// The services of a shop. The broker belongs to the test.
 pub(crate) struct ShopServices {
@@ -51,8 +59,6 @@ pub(crate) struct ShopServices {
     /// Sends what timers and other services would.
     pub(crate) producer: Producer,
     pub(crate) access: Arc<AccessControl>,
-    /// The gateway's table of charges.
-    pub(crate) charges: ChargeStore,
     /// The order service's database.
     pub(crate) orders_db: DatabaseConnection,
     /// Counts the order service's queries of payments.
@@ -86,12 +92,12 @@ pub(crate) async fn cluster() -> Cluster {
 }
 
 impl TestShop {
-    /// Opens a shop whose test sends the gateway's callbacks.
+    /// Opens a shop whose test sends the gateway's webhooks.
     pub(crate) async fn open() -> TestShop {
         TestShop::on(DatabaseEngine::Sqlite).await
     }
 
-    /// Opens a shop on this engine whose test sends the gateway's callbacks.
+    /// Opens a shop on this engine whose test sends the gateway's webhooks.
     pub(crate) async fn on(engine: DatabaseEngine) -> TestShop {
         TestShop::closing_after(engine, DAY).await
     }
@@ -101,7 +107,7 @@ impl TestShop {
         let services =
             ShopServices::open(engine, &cluster.name_servers(), close_after, PublishMode::HalfMessages).await;
         let shop = TestShop { cluster, services };
-        shop.plan_faults(NO_CALLBACKS).await;
+        shop.plan_faults(no_webhooks()).await;
         shop
     }
 }
@@ -113,26 +119,40 @@ impl ShopServices {
         close_after: Duration,
         mode: PublishMode,
     ) -> ShopServices {
+        Box::pin(ShopServices::open_with_gateway(engine, name_servers, close_after, mode, None)).await
+    }
+
+    /// With `other_gateway`, the shop calls that URL instead of the simulator.
+    pub(crate) async fn open_with_gateway(
+        engine: DatabaseEngine,
+        name_servers: &str,
+        close_after: Duration,
+        mode: PublishMode,
+        other_gateway: Option<&str>,
+    ) -> ShopServices {
         let shutdown = CancellationToken::new();
         let clock = Clock::system();
         let access = access();
         let databases =
             [EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await];
 
-        let (listener, gateway_url) = listen().await;
-        let (db, secret) = (databases[0].connect().await, Secret::new("shared"));
-        let gateway_db = db.clone();
-        let charges = ChargeStore::open(db.clone(), clock.clone()).await.unwrap();
-        let admin_token = Some(Secret::new(ADMIN));
-        let gateway = GatewaySimulator::open(GatewaySimulatorOptions { db, clock, secret, admin_token }).await.unwrap();
-        tokio::spawn(gateway.run(listener.into(), shutdown.clone()));
-
+        let (gateway_listener, gateway_url) = listen().await;
         let (listener, orders_url) = listen().await;
+        let gateway_db = databases[0].connect().await;
+        let options = GatewaySimulatorOptions {
+            db: gateway_db.clone(),
+            clock,
+            api_key: Secret::new(API_KEY),
+            webhook_secret: Secret::new(WEBHOOK_SECRET),
+            webhook_url: format!("{orders_url}/gateway/webhook"),
+            public_url: gateway_url.clone(),
+            admin_token: Some(Secret::new(ADMIN)),
+        };
+        tokio::spawn(GatewaySimulator::open(options).await.unwrap().run(gateway_listener.into(), shutdown.clone()));
+
         let orders_db = databases[1].connect().await;
         let options = OrderServiceOptions {
-            gateway_url: gateway_url.clone(),
-            gateway_secret: Secret::new("shared"),
-            callback_url: format!("{orders_url}/gateway/callback"),
+            gateway: gateway_options(other_gateway.unwrap_or(&gateway_url)),
             preset_users: vec!["ann:in the open".parse().unwrap()],
             close_after,
         };
@@ -162,7 +182,6 @@ impl ShopServices {
             producer,
             http,
             access,
-            charges,
             orders_db,
             orders_url,
             packets_url,
@@ -198,22 +217,65 @@ impl ShopServices {
         request.json(&plan).send().await.unwrap().error_for_status().unwrap();
     }
 
-    /// The gateway's staff refunds the payment of an order.
-    pub(crate) async fn refund_at_the_gateway(&self, pay_id: &str) {
-        let url = format!("{}/charges/{pay_id}/refund", self.gateway_url);
-        self.http.post(url).header(ADMIN_HEADER, ADMIN).send().await.unwrap().error_for_status().unwrap();
+    /// Plays the gateway's staff, or the banks.
+    pub(crate) async fn operate_gateway(&self, path: &str, body: &Value) -> Value {
+        let request = self.http.post(format!("{}/{path}", self.gateway_url)).header(ADMIN_HEADER, ADMIN);
+        request.json(body).send().await.unwrap().error_for_status().unwrap().json().await.unwrap()
     }
 
-    /// Places an order of one book for 1,000 and starts its payment. Returns the report for the gateway's callback.
-    pub(crate) async fn order_to_pay(&self, user: &str) -> ChargeReport {
-        let order = self.place(user, &Uuid::now_v7().to_string()).await;
-        let pay_id = self.start_payment(user, &order.row.id).await;
-        self.charges.for_payment(&pay_id).await.unwrap().report()
+    /// The gateway's staff refunds all of a payment.
+    pub(crate) async fn refund_at_the_gateway(&self, gateway_id: &str) {
+        self.operate_gateway(&format!("payments/{gateway_id}/refund"), &json!({})).await;
     }
 
+    pub(crate) async fn at_gateway(&self, gateway_id: &str) -> intent::Model {
+        intent::Entity::find_by_id(gateway_id).one(&self.gateway_db).await.unwrap().unwrap()
+    }
+
+    /// Returns what the gateway has charged and not refunded.
+    pub(crate) async fn gateway_balance(&self) -> i64 {
+        intent::Entity::find().all(&self.gateway_db).await.unwrap().iter().map(intent::Model::kept_minor).sum()
+    }
+
+    /// Places an order of one book for 1,000, for which the gateway charges a card.
+    pub(crate) async fn order_to_pay(&self, user: &str) -> TestPayment {
+        let order_id = self.place(user, &Uuid::now_v7().to_string()).await.row.id;
+        TestPayment { gateway_id: self.start_payment(user, &order_id).await, order_id }
+    }
+
+    /// Places an order of one book for 1,000, whose payment waits on the gateway's page.
+    pub(crate) async fn order_to_approve(&self, user: &str) -> TestPayment {
+        let order_id = self.place(user, &Uuid::now_v7().to_string()).await.row.id;
+        let started: Value = self.pay_by(ALIPAY, user, &order_id).await.json().await.unwrap();
+        TestPayment { gateway_id: started["gateway_id"].as_str().unwrap().to_owned(), order_id }
+    }
+
+    /// Presses a button on the gateway's page, and returns the URL to which that leads.
+    pub(crate) async fn decide_on_page(&self, payment: &TestPayment, pays: bool) -> String {
+        let request = self.http.post(format!("{}/checkout/{}", self.gateway_url, payment.gateway_id));
+        request.form(&[("pay", pays)]).send().await.unwrap().url().to_string()
+    }
+
+    /// Pays by card, and returns the gateway's id of the payment.
     pub(crate) async fn start_payment(&self, user: &str, order_id: &str) -> String {
-        let started: Value = self.post(user, &format!("orders/{order_id}/pay"), &json!({})).await.json().await.unwrap();
-        started["pay_id"].as_str().unwrap_or_else(|| panic!("{started}")).to_owned()
+        let started: Value = self.pay_by(CARD, user, order_id).await.json().await.unwrap();
+        started["gateway_id"].as_str().unwrap_or_else(|| panic!("{started}")).to_owned()
+    }
+
+    pub(crate) async fn pay_by(&self, method: &str, user: &str, order_id: &str) -> Response {
+        let request = json!({ "method": method, "return_url": format!("{}/livez", self.orders_url) });
+        self.post(user, &format!("orders/{order_id}/pay"), &request).await
+    }
+
+    pub(crate) async fn payments(&self, user: &str, order_id: &str) -> Vec<payment::Model> {
+        self.get(user, &format!("orders/{order_id}/payments")).await.json().await.unwrap()
+    }
+
+    pub(crate) async fn until_payments(&self, user: &str, order_id: &str, expected: &[PaymentState]) {
+        eventually("the payments have their states", async || {
+            equal(Vec::from_iter(self.payments(user, order_id).await.iter().map(|payment| payment.state)), expected)
+        })
+        .await;
     }
 
     pub(crate) async fn place(&self, user: &str, key: &str) -> Order {
@@ -253,20 +315,15 @@ impl ShopServices {
         eventually(format!("{order_id} is {state:?}"), async || self.state(user, order_id).await == state).await;
     }
 
-    /// Sends a callback with a valid signature.
-    pub(crate) async fn callback(&self, charge: &ChargeReport) -> (u16, String) {
-        let stamp = SignatureParts { secret: "shared", age_s: 0, nonce: &Uuid::now_v7().to_string() };
-        self.callback_with(charge, stamp).await
+    /// Sends a webhook about the payment. Returns the status, and the `result` or the problem's name.
+    pub(crate) async fn webhook(&self, payment: &TestPayment) -> (u16, String) {
+        let body = event("payment_intent.succeeded", &payment.gateway_id);
+        self.post_webhook(&sign(WEBHOOK_SECRET, 0, &body), body).await
     }
 
-    /// Returns the status, and the `result` or the problem's name.
-    pub(crate) async fn callback_with(&self, charge: &ChargeReport, stamp: SignatureParts<'_>) -> (u16, String) {
-        let body = serde_json::to_vec(charge).unwrap();
-        let timestamp = (Clock::system().now_ms() / 1000 - stamp.age_s).to_string();
-        let signature = Secret::new(stamp.secret).sign(&timestamp, stamp.nonce, &body);
-        let request = self.http.post(format!("{}/gateway/callback", self.orders_url));
-        let request = request.header(TIMESTAMP_HEADER, timestamp).header(NONCE_HEADER, stamp.nonce);
-        status_and_name(request.header(SIGNATURE_HEADER, signature).body(body).send().await.unwrap()).await
+    pub(crate) async fn post_webhook(&self, signature: &str, body: String) -> (u16, String) {
+        let request = self.http.post(format!("{}/gateway/webhook", self.orders_url));
+        status_and_name(request.header("stripe-signature", signature).body(body).send().await.unwrap()).await
     }
 
     pub(crate) async fn packets(&self) -> i64 {
@@ -289,12 +346,15 @@ pub(crate) async fn status_and_name(response: Response) -> (u16, String) {
     (status, reply["result"].as_str().or(name).unwrap_or("-").to_owned())
 }
 
-/// The parts of a callback's signature.
-#[derive(Clone, Copy)]
-pub(crate) struct SignatureParts<'s> {
-    pub(crate) secret: &'s str,
-    pub(crate) age_s: i64,
-    pub(crate) nonce: &'s str,
+pub(crate) fn event(kind: &str, object_id: &str) -> String {
+    json!({ "id": "evt_1", "type": kind, "data": { "object": { "id": object_id, "metadata": { "order_id": "any" } } } })
+        .to_string()
+}
+
+/// Returns the signature header of a webhook that was sent `age_s` seconds ago.
+pub(crate) fn sign(secret: &str, age_s: i64, body: &str) -> String {
+    let timestamp = Clock::system().now_ms() / 1000 - age_s;
+    format!("t={timestamp},v1={}", Secret::new(secret).hmac_hex(&[format!("{timestamp}.{body}").as_bytes()]))
 }
 
 pub(crate) async fn listen() -> (TcpListener, String) {

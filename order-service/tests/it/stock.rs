@@ -1,5 +1,6 @@
 //! The database decides how many units of a sale are left.
 
+use order_service::orders::catalogue::{Catalogue, NewProduct};
 use order_service::orders::purchases;
 use order_service::orders::sales::{SaleError, SaleStore};
 use sea_orm::DatabaseConnection;
@@ -16,7 +17,7 @@ fn sale(units: i64, per_user: i64) -> NewSale {
         id: "s1".into(),
         product: "phone".into(),
         unit_price_minor: 99_900,
-        currency: "CNY".into(),
+        currency: None,
         units,
         per_user,
         starts_ms: None,
@@ -106,10 +107,21 @@ async fn a_sale_is_created_once_with_its_terms() {
         NewSale { unit_price_minor: -1, ..sale(10, 1) },
         NewSale { id: "a b".into(), ..sale(10, 1) },
         NewSale { id: "{s}".into(), ..sale(10, 1) },
-        NewSale { currency: "x".into(), ..sale(10, 1) },
+        NewSale { currency: Some("x".into()), ..sale(10, 1) },
     ] {
         assert!(matches!(sales.create(&broken).await, Err(SaleError::Amount(_) | SaleError::Id)), "{broken:?}");
     }
+}
+
+#[tokio::test]
+async fn request_without_a_currency_gets_that_of_its_product() {
+    let database = TestDatabase::new().await;
+    let sales = SaleStore::new(database.db.clone(), Clock::system());
+    for _ in 0..2 {
+        assert_eq!(sales.create(&NewSale { product: "cup".into(), ..sale(3, 1) }).await.unwrap().currency, "USD");
+    }
+    let edited = NewProduct { name: "A cup".into(), price_minor: 800, currency: None, total_units: 5 };
+    assert_eq!(Catalogue::new(database.db.clone()).put("cup", edited).await.unwrap().currency, "USD");
 }
 
 #[tokio::test]

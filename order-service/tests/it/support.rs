@@ -127,8 +127,12 @@ pub(crate) async fn fill_catalogue(db: &DatabaseConnection) {
     for (id, price_minor, currency) in
         [("book", 1_000, "CNY"), ("phone", 99_900, "CNY"), ("sticker", 40, "CNY"), ("cup", 700, "USD")]
     {
-        let new =
-            NewProduct { name: id.to_uppercase(), price_minor, currency: currency.into(), total_units: 1_000_000 };
+        let new = NewProduct {
+            name: id.to_uppercase(),
+            price_minor,
+            currency: Some(currency.into()),
+            total_units: 1_000_000,
+        };
         catalogue.put(id, new).await.unwrap();
     }
 }

@@ -7,10 +7,10 @@ use sea_orm::sea_query::Expr;
 use sea_orm::{ColumnTrait, EntityTrait, QueryFilter};
 use serde_json::{Value, json};
 use shop_platform::events;
-use shop_simulators::gateway::GatewayFaultPlan;
+use shop_simulators::gateway::{CARD, GatewayFaultPlan};
 use tokio::task::JoinSet;
 
-use crate::shop::{ShopServices, status_and_name};
+use crate::shop::{ShopServices, TestPayment, status_and_name};
 use crate::support::{DatabaseEngine, EmptyDatabase};
 
 macro_rules! on_each_database {
@@ -48,7 +48,7 @@ async fn walk(engine: DatabaseEngine, name_servers: &str) {
     ship_and_complete(&shop, &bought).await;
     refund_with_every_fault(&shop, &bought).await;
     refund_what_earned_a_coupon_in_use(&shop).await;
-    find_lost_refunds(&shop).await;
+    find_lost_refund(&shop).await;
     submit_fifty_times(&shop).await;
     pay_and_cancel_at_once(&shop).await;
     shop.fire_close_timer(&forgotten).await;
@@ -124,29 +124,25 @@ async fn refund_with_every_fault(shop: &ShopServices, bought: &str) {
     shop.plan_faults(GatewayFaultPlan {
         reject_refunds: 1,
         hang_refunds: 1,
-        repeat_callbacks: 2,
+        repeat_webhooks: 2,
         ..GatewayFaultPlan::default()
     })
     .await;
     let keeps_the_goods = shop.post("ann", &format!("orders/{bought}/refund"), &json!({})).await;
-    assert_eq!(status_and_name(keeps_the_goods).await, (409, "not_paid".into()));
+    assert_eq!(status_and_name(keeps_the_goods).await, (409, "not_refundable".into()));
     assert_eq!(shop.post("op", &format!("orders/{bought}/return"), &json!({})).await.status().as_u16(), 202);
     shop.until_state("ann", bought, OrderState::Refunded).await;
     assert_eq!(shop.get("ann", "coupons").await.json::<Value>().await.unwrap(), json!([]), "its coupon went with it");
 
-    // The callbacks about this charge and its refund are lost, and the statement has both.
-    shop.plan_faults(GatewayFaultPlan { lose_callbacks: 1, ..GatewayFaultPlan::default() }).await;
+    // The webhook about this charge is lost, and the gateway's events have it.
+    shop.plan_faults(GatewayFaultPlan { lose_webhooks: 1, ..GatewayFaultPlan::default() }).await;
     let silent = shop.place("bob", "silent").await.row.id;
-    let pay_id = shop.start_payment("bob", &silent).await;
-    eventually("the callback is lost", async || {
-        shop.charges.for_payment(&pay_id).await.unwrap().acknowledged_ms.is_some()
-    })
-    .await;
+    let payment = shop.start_payment("bob", &silent).await;
     assert_eq!(shop.state("bob", &silent).await, OrderState::Created);
     let findings: Value = shop.post("op", "reconciliation", &json!({})).await.json().await.unwrap();
     assert_eq!((&findings["settled"], &findings["problems"]), (&json!(1), &json!([])), "{findings}");
     assert_eq!(shop.state("bob", &silent).await, OrderState::Paid);
-    shop.refund_at_the_gateway(&pay_id).await;
+    shop.refund_at_the_gateway(&payment).await;
     shop.until_state("bob", &silent, OrderState::Refunded).await;
 }
 
@@ -154,32 +150,26 @@ async fn refund_with_every_fault(shop: &ShopServices, bought: &str) {
 async fn refund_what_earned_a_coupon_in_use(shop: &ShopServices) {
     let usable = async || -> Vec<coupon::Model> { shop.get("fay", "coupons").await.json().await.unwrap() };
     let earning = shop.place("fay", "earning").await.row.id;
-    let pay_id = shop.start_payment("fay", &earning).await;
+    let payment = shop.start_payment("fay", &earning).await;
     eventually("fay's coupon", async || usable().await.len() == 1).await;
     let order = json!({ "items": [{ "product": "book" }], "coupon": usable().await[0].id });
     let using = shop.place_items("fay", "using", order).await.row.id;
-    shop.refund_at_the_gateway(&pay_id).await;
+    shop.refund_at_the_gateway(&payment).await;
     shop.until_state("fay", &earning, OrderState::Refunded).await;
     assert_eq!(shop.post("fay", &format!("orders/{using}/cancel"), &json!({})).await.status().as_u16(), 200);
     assert_eq!(usable().await, []);
 }
 
-/// The message about the first refund became a dead letter. The gateway does not know of the second one.
-async fn find_lost_refunds(shop: &ShopServices) {
-    let mut orders = Vec::new();
-    for (key, state) in [("stuck", PaymentState::RefundDue), ("unknown", PaymentState::Refunded)] {
-        let id = shop.place("gus", key).await.row.id;
-        let pay_id = shop.start_payment("gus", &id).await;
-        shop.until_state("gus", &id, OrderState::Paid).await;
-        let update = payment::Entity::update_many().col_expr(payment::Column::State, Expr::value(state));
-        let update = update.col_expr(payment::Column::UpdatedMs, Expr::value(0));
-        update.filter(payment::Column::Id.eq(&pay_id)).exec(&shop.orders_db).await.unwrap();
-        orders.push((id, pay_id));
-    }
+/// The message about the refund became a dead letter.
+async fn find_lost_refund(shop: &ShopServices) {
+    let TestPayment { order_id, gateway_id } = shop.order_to_pay("gus").await;
+    shop.until_state("gus", &order_id, OrderState::Paid).await;
+    let update = payment::Entity::update_many().col_expr(payment::Column::State, Expr::value(PaymentState::RefundDue));
+    let update = update.col_expr(payment::Column::UpdatedMs, Expr::value(0));
+    update.filter(payment::Column::GatewayId.eq(gateway_id)).exec(&shop.orders_db).await.unwrap();
     let findings: Value = shop.post("op", "reconciliation", &json!({})).await.json().await.unwrap();
-    let problem = format!("payment {} is refunded here, but the gateway says that it still has the money", orders[1].1);
-    assert_eq!((&findings["repeated"], &findings["problems"]), (&json!(1), &json!([problem])), "{findings}");
-    shop.until_state("gus", &orders[0].0, OrderState::Refunded).await;
+    assert_eq!((&findings["repeated"], &findings["problems"]), (&json!(1), &json!([])), "{findings}");
+    shop.until_state("gus", &order_id, OrderState::Refunded).await;
 }
 
 async fn submit_fifty_times(shop: &ShopServices) {
@@ -201,9 +191,8 @@ async fn submit_fifty_times(shop: &ShopServices) {
 async fn pay_and_cancel_at_once(shop: &ShopServices) {
     for round in 0..6 {
         let id = shop.place("eve", &format!("race-{round}")).await.row.id;
-        let (pay, cancel) = (format!("orders/{id}/pay"), format!("orders/{id}/cancel"));
-        let empty = json!({});
-        let (paid, cancelled) = tokio::join!(shop.post("eve", &pay, &empty), shop.post("eve", &cancel, &empty));
+        let (cancel, empty) = (format!("orders/{id}/cancel"), json!({}));
+        let (paid, cancelled) = tokio::join!(shop.pay_by(CARD, "eve", &id), shop.post("eve", &cancel, &empty));
         let (paid, cancelled) = (paid.status().as_u16(), cancelled.status().as_u16());
         assert!(paid == 202 || cancelled == 200, "{paid} {cancelled}");
         eventually(format!("{id} is decided"), async || shop.state("eve", &id).await != OrderState::Created).await;
@@ -222,9 +211,7 @@ async fn money_in_is_money_out(shop: &ShopServices) {
             });
             earned += paid.map(|order| order.row.amount_minor).sum::<i64>();
         }
-        let page = shop.charges.statement(&Default::default()).await.unwrap();
-        let kept = page.charges.iter().filter(|charge| !charge.refunded).map(|charge| charge.amount_minor);
-        earned == kept.sum::<i64>()
+        earned == shop.gateway_balance().await
     })
     .await;
 }

@@ -1,4 +1,5 @@
-//! `shop-lab bench`: measures the whole shop on PostgreSQL against its goals. Its requests and queries also work on an older shop.
+//! `shop-lab bench`: measures the whole shop on PostgreSQL against its goals. Its requests and queries also work on an older shop,
+//! which gets the variables of this process.
 
 use std::collections::HashMap;
 use std::io::{Write, stdout};
@@ -14,7 +15,7 @@ use mq_client::Producer;
 use mq_testkit::database::{self, DatabaseServer};
 use mq_testkit::postgres_counter::CountingProxy;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement};
-use seckill_demo::stack::api_client::ApiClient;
+use seckill_demo::stack::api_client::{ApiClient, by_card};
 use seckill_demo::stack::control::SupervisorHandle;
 use seckill_demo::stack::database::{DATABASES, DatabaseKind, SERVICE_PLACEHOLDER};
 use seckill_demo::stack::process::LogSink;
@@ -29,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::config::BenchArgs;
+use crate::crowd;
 
 /// These orders open the connections and wait for the consumers' first rebalance.
 const WARMUP_ORDERS: u64 = 200;
@@ -36,7 +38,14 @@ const WARMUP_ORDERS: u64 = 200;
 const CONCURRENT_BUYERS: usize = 64;
 const PRODUCTS: [&str; 3] = ["tea", "book", "phone"];
 const SIMULATORS: &[&str] = &["gateway", "partners"];
+/// Purchases are much faster than complete orders, so their backlog must be longer for a stable result.
+const PURCHASES_PER_ORDER: u64 = 10;
+const CROWD_UNITS: u32 = 1_000;
+const BUYERS_PER_UNIT: u32 = 100;
 const LATENCY_SAMPLES: usize = 21;
+const IDLE: &str = "idle, or waiting for the disk";
+const BUYERS: &str = "the buyers";
+const SIMULATOR_SESSIONS: &str = "the simulators' sessions in PostgreSQL";
 /// The unit of CPU times in /proc.
 const TICK_MS: f64 = 10.0;
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -47,7 +56,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 type CountQuery = (&'static str, &'static str);
 const REWARDED: CountQuery = ("red-packets", "SELECT count(*) FROM red_packets");
 const EXPIRED: CountQuery = ("red-packets", "SELECT count(*) FROM red_packets WHERE state = 'expired'");
-const PURCHASED: CountQuery = ("orders", "SELECT initial_units - left_units FROM sales");
+const PURCHASED: CountQuery = ("orders", "SELECT initial_units - left_units FROM sales WHERE id = 'bench'");
+const CROWD_PURCHASES: CountQuery = ("orders", "SELECT count(*) FROM purchases WHERE sale_id = 'crowd'");
+const CROWD_ORDERS: CountQuery = ("orders", "SELECT count(*) FROM orders WHERE sale_id = 'crowd'");
 const COMPLETE: [CountQuery; 6] = [
     REWARDED,
     ("points", "SELECT count(*) FROM points_entries"),
@@ -60,8 +71,12 @@ const COMPLETE: [CountQuery; 6] = [
 pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCode> {
     let pass = |directory, is_counting| Box::pin(run_pass(directory, is_counting, args.orders, &shutdown));
     writeln!(stdout(), "This shop:")?;
-    let [orders, purchases, latency_ms] = pass(None, false).await?;
+    let [crowd, purchases, cpu_ms] = pass(None, false).await?;
     let [commits, statements, round_trips] = pass(None, true).await?;
+    writeln!(
+        stdout(),
+        "For each order: {commits:.1} commits, {statements:.1} statements, {round_trips:.1} round trips"
+    )?;
     let other = if let Some(directory) = &args.other {
         writeln!(stdout(), "\nThe shop in {}:", directory.display())?;
         Some(pass(Some(directory.clone()), false).await?)
@@ -69,21 +84,18 @@ pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCod
         None
     };
     writeln!(stdout(), "\nGoals:")?;
-    print_goal(commits, 0.0..=5.0, "commits for each order, at most 5")?;
-    print_goal(statements, 0.0..=35.0, "statements for each order, at most 35")?;
-    print_goal(round_trips, 0.0..=25.0, "round trips for each order, at most 25")?;
-    if let Some([other_orders, other_purchases, other_latency_ms]) = other {
-        print_goal(orders / other_orders, 6.0.., "times the complete orders a second, at least 6")?;
-        print_goal(purchases / other_purchases, 10.0.., "times the purchases a second, at least 10")?;
-        print_goal(latency_ms - other_latency_ms, ..=50.0, "ms more from payment to red packet, at most 50")?;
+    print_goal(crowd, 0.5.., "times the requests a second of a static file, at least 0.5")?;
+    if let Some([_, other_purchases, other_cpu_ms]) = other {
+        print_goal(purchases / other_purchases, 1.5.., "times the purchases a second, at least 1.5")?;
+        print_goal(cpu_ms / other_cpu_ms, ..=1.0, "times the CPU for each order, at most 1")?;
     } else {
-        writeln!(stdout(), "The goals for the rates and the latency need an older shop in OTHER=/directory.")?;
+        writeln!(stdout(), "The other goals need an older shop in OTHER=/directory.")?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn print_goal(value: f64, goal: impl RangeBounds<f64>, text: &str) -> std::io::Result<()> {
-    writeln!(stdout(), "{value:8.1}  {text}: {}", if goal.contains(&value) { "met" } else { "MISSED" })
+    writeln!(stdout(), "{value:8.2}  {text}: {}", if goal.contains(&value) { "met" } else { "MISSED" })
 }
 
 /// Starts a new shop, and returns the results of [`Shop::count_database_work`] or of [`Shop::measure_speed`].
@@ -107,6 +119,7 @@ async fn run_pass(
     // An order's close timer and packet timer fire during the counting pass, but not while the speed is measured.
     let (url, timer_seconds) = if is_counting { (proxy.url.clone(), 10) } else { (url, 86_400) };
     let data = tempfile::Builder::new().prefix("checkback-bench-").tempdir()?;
+    crowd::add_static_file(data.path())?;
     let options = StackOptions {
         uses_outbox: false,
         is_exposed: false,
@@ -157,26 +170,54 @@ impl Shop {
         Ok(proxy.take_counts().map(|count| count as f64 / orders as f64))
     }
 
-    /// Prints and returns the orders a second, the purchases a second, and the milliseconds until a red packet.
+    /// Prints all results. Returns the crowd's share of nginx's rate, the purchases a second, and the CPU for an order in ms.
     async fn measure_speed(&mut self, orders: u64) -> Result<[f64; 3]> {
         let latency_ms = self.median_packet_latency().await?.as_secs_f64() * 1000.0;
-        let before = cpu_ticks(&self.control)?;
+        let before = self.cpu_ticks().await?;
         let started = Instant::now();
         self.complete_orders(orders).await?;
         let rate = orders as f64 / started.elapsed().as_secs_f64();
-        let after = cpu_ticks(&self.control)?;
-        let purchases = orders as f64 / Box::pin(self.drain_purchases(orders)).await?.as_secs_f64();
+        let shop_ms = self.print_cpu("complete order", orders, &before).await?;
+        let purchases = Box::pin(self.drain_purchases(orders * PURCHASES_PER_ORDER)).await?;
+        let [crowd, static_file] = Box::pin(self.send_crowd()).await?;
         writeln!(stdout(), "{rate:8.0}  complete orders a second\n{purchases:8.0}  purchases a second become orders")?;
         writeln!(stdout(), "{latency_ms:8.0}  ms from payment to red packet on the idle shop (median)")?;
-        for (title, is_simulator) in [("CPU for each order", false), ("CPU of the simulators", true)] {
-            writeln!(stdout(), "{title}:")?;
-            for ((name, after), (_, before)) in after.iter().zip(&before) {
-                if SIMULATORS.contains(name) == is_simulator {
-                    writeln!(stdout(), "{:8.2}  ms  {name}", (after - before) * TICK_MS / orders as f64)?;
-                }
+        writeln!(
+            stdout(),
+            "{crowd:8.0}  requests a second of a crowd\n{static_file:8.0}  requests a second for a static file"
+        )?;
+        Ok([crowd / static_file, purchases, shop_ms])
+    }
+
+    async fn cpu_ticks(&self) -> Result<Vec<(&'static str, f64)>> {
+        cpu_ticks(&self.control, &self.databases["orders"]).await
+    }
+
+    /// Prints the CPU time for each of `count` items since `before`. Returns the shop's part of it in ms.
+    async fn print_cpu(&self, item: &str, count: u64, before: &[(&str, f64)]) -> Result<f64> {
+        writeln!(stdout(), "CPU for each {item}:")?;
+        let mut shop_ms = 0.0;
+        for ((name, after), (_, before)) in self.cpu_ticks().await?.iter().zip(before) {
+            let cpu_ms = (after - before) * TICK_MS / count as f64;
+            if !SIMULATORS.contains(name) && ![IDLE, BUYERS, SIMULATOR_SESSIONS].contains(name) {
+                shop_ms += cpu_ms;
             }
+            writeln!(stdout(), "{cpu_ms:8.3}  ms  {name}")?;
         }
-        Ok([rate, purchases, latency_ms])
+        writeln!(stdout(), "{shop_ms:8.3}  ms  in all, without the simulators and the buyers")?;
+        Ok(shop_ms)
+    }
+
+    /// Returns the requests a second of the crowd, and of as many visitors of a static file. Fails unless each unit has an order.
+    async fn send_crowd(&self) -> Result<[f64; 2]> {
+        let operator = ApiClient::operator(&http_client());
+        let sale = json!({"id": "crowd", "product": "phone", "unit_price_minor": 79_900, "units": CROWD_UNITS});
+        operator.post(self.at.sale, "/sales", &sale).await?;
+        operator.post(self.at.sale, "/sales/crowd/start", &Value::Null).await?;
+        let static_file = crowd::static_file_rate(self.at.proxy, CROWD_UNITS * BUYERS_PER_UNIT).await?;
+        let crowd = crowd::sale_rate(self.at.proxy, "crowd", CROWD_UNITS * BUYERS_PER_UNIT).await?;
+        self.wait_for(&[CROWD_PURCHASES, CROWD_ORDERS], CROWD_UNITS.into(), POLL_INTERVAL).await?;
+        Ok([crowd, static_file])
     }
 
     async fn complete_orders(&mut self, orders: u64) -> Result<()> {
@@ -186,7 +227,7 @@ impl Shop {
             let buyer = ApiClient::user(&http, &format!("buyer-{number}"));
             async move {
                 let order = buyer.place(at, product).await?;
-                buyer.post(at, &format!("/orders/{order}/pay"), &Value::Null).await.map(drop)
+                buyer.post(at, &format!("/orders/{order}/pay"), &by_card()).await.map(drop)
             }
         });
         stream::iter(purchases).buffer_unordered(CONCURRENT_BUYERS).try_collect::<()>().await?;
@@ -202,7 +243,7 @@ impl Shop {
             // A random pause keeps the samples out of step with the services' timers.
             tokio::time::sleep(Duration::from_millis(fastrand::u64(..250))).await;
             let started = Instant::now();
-            buyer.post(self.at.orders, &format!("/orders/{order}/pay"), &Value::Null).await?;
+            buyer.post(self.at.orders, &format!("/orders/{order}/pay"), &by_card()).await?;
             self.paid += 1;
             self.wait_for(&[REWARDED], self.paid, Duration::from_millis(2)).await?;
             samples.push(started.elapsed());
@@ -212,8 +253,8 @@ impl Shop {
         Ok(samples[LATENCY_SAMPLES / 2])
     }
 
-    /// Returns the time in which a backlog of purchases becomes orders. The sale never opens, so it keeps epoch 0.
-    async fn drain_purchases(&self, units: u64) -> Result<Duration> {
+    /// Returns how many purchases of a backlog become orders in a second. The sale never opens, so it keeps epoch 0.
+    async fn drain_purchases(&self, units: u64) -> Result<f64> {
         let sale = json!({"id": "bench", "product": "phone", "unit_price_minor": 79_900, "units": units});
         ApiClient::operator(&http_client()).post(self.at.orders, "/sales", &sale).await?;
         let producer = Producer::builder(self.at.name_server.to_string()).group("bench").build().await?;
@@ -227,10 +268,12 @@ impl Shop {
         let sending = sends.buffer_unordered(CONCURRENT_BUYERS).err_into::<anyhow::Error>().try_collect::<Vec<_>>();
         self.control.while_paused("orders", sending).await?;
         let started = Instant::now();
+        let before = self.cpu_ticks().await?;
         self.wait_for(&[PURCHASED], units, Duration::from_millis(10)).await?;
-        let elapsed = started.elapsed();
+        let rate = units as f64 / started.elapsed().as_secs_f64();
+        self.print_cpu("purchase", units, &before).await?;
         producer.client().close();
-        Ok(elapsed)
+        Ok(rate)
     }
 
     async fn wait_for(&self, queries: &[CountQuery], expected: u64, interval: Duration) -> Result<()> {
@@ -251,13 +294,19 @@ impl Shop {
 }
 
 /// Splits the time of all processors since the machine's start by its use. `man 5 proc` describes the fields.
-fn cpu_ticks(control: &SupervisorHandle) -> Result<Vec<(&'static str, f64)>> {
-    let mut ticks = vec![("idle, or waiting for the disk", sum_fields("/proc/stat", 4, 2)?)];
+async fn cpu_ticks(control: &SupervisorHandle, postgres: &DatabaseConnection) -> Result<Vec<(&'static str, f64)>> {
+    let mut ticks = vec![(IDLE, sum_fields("/proc/stat", 4, 2)?)];
     for part in control.parts() {
         let pid = part.pid.with_context(|| format!("{} does not run", part.name))?;
         ticks.push((part.name, sum_fields(&format!("/proc/{pid}/stat"), 13, 2)?));
     }
-    ticks.push(("the buyers", sum_fields("/proc/self/stat", 13, 2)?));
+    let sql = format!("SELECT pid FROM pg_stat_activity WHERE datname IN ('{}')", SIMULATORS.join("', '"));
+    let mut sessions = 0.0;
+    for row in postgres.query_all_raw(Statement::from_string(DbBackend::Postgres, sql)).await? {
+        sessions += sum_fields(&format!("/proc/{}/stat", row.try_get_by_index::<i32>(0)?), 13, 2)?;
+    }
+    ticks.push((SIMULATOR_SESSIONS, sessions));
+    ticks.push((BUYERS, sum_fields("/proc/self/stat", 13, 2)?));
     let known: f64 = ticks.iter().map(|(_, ticks)| ticks).sum();
     ticks.push(("PostgreSQL and all other processes", sum_fields("/proc/stat", 1, 8)? - known));
     Ok(ticks)

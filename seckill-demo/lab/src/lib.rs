@@ -4,4 +4,5 @@
 
 pub mod bench;
 pub mod config;
+mod crowd;
 pub mod soak;

@@ -55,9 +55,9 @@ pub struct AdmissionArgs {
     /// The maximum number of hashes that a buyer computes for one ticket. A browser computes about a million in a second. 0 disables the proof.
     #[arg(long, env = "PROOF_DIFFICULTY", default_value_t = 1_000_000)]
     pub proof_difficulty: u32,
-    /// For how many seconds nginx and this service may cache that a sale is sold out.
-    #[arg(long, env = "SOLD_OUT_SECONDS", default_value_t = 1)]
-    pub sold_out_seconds: u64,
+    /// For how many seconds nginx may cache the state of a sale, and that it is sold out.
+    #[arg(long, env = "CACHE_SECONDS", default_value_t = 1)]
+    pub cache_seconds: u64,
     /// The maximum number of requests of one user per second.
     #[arg(long, env = "REQUESTS_PER_USER", default_value = "10")]
     pub requests_per_user: NonZeroU32,
@@ -73,7 +73,7 @@ impl From<AdmissionArgs> for AdmissionOptions {
     fn from(args: AdmissionArgs) -> AdmissionOptions {
         AdmissionOptions {
             proof_difficulty: args.proof_difficulty,
-            sold_out_ttl: Duration::from_secs(args.sold_out_seconds),
+            cache_ttl: Duration::from_secs(args.cache_seconds),
             per_user: args.requests_per_user,
             per_address: args.requests_per_address,
             proxies: args.proxies,

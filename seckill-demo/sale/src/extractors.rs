@@ -1,5 +1,4 @@
-//! Extractors that reject a request before its handler runs: because the sale is sold out, because its sender sends
-//! too many, or because it has no session.
+//! Extractors that reject a request before its handler runs: because its sender sends too many, or has no session.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,30 +11,17 @@ use axum::http::request::Parts;
 use shop_platform::http::{Problem, SessionUser};
 
 use crate::admission::limits::RateLimitError;
-use crate::error_response::ErrorResponse;
 use crate::http::AppStateHandle;
+use crate::responses::ErrorResponse;
 
 /// The header in which a proxy names the address of its client.
 const CLIENT_HEADER: &str = "x-real-ip";
-
-/// The sale of the request's path was not sold out a moment ago. This comes first, so that late requests cost nothing.
-pub(crate) struct NotSoldOutGuard;
 
 /// Anybody whose address does not send too many requests.
 pub(crate) struct AnonymousUser;
 
 /// A user who is logged in. Neither he nor his address sends too many requests.
 pub(crate) struct RateCheckedUser(pub(crate) String);
-
-impl FromRequestParts<AppStateHandle> for NotSoldOutGuard {
-    type Rejection = ErrorResponse;
-
-    async fn from_request_parts(parts: &mut Parts, app: &AppStateHandle) -> Result<Self, ErrorResponse> {
-        // A sale's id needs no escapes in a path.
-        let sale = parts.uri.path().split('/').nth(2).unwrap_or_default();
-        if app.sold_out.contains(sale) { Err(ErrorResponse::SoldOut(app.sold_out.ttl())) } else { Ok(NotSoldOutGuard) }
-    }
-}
 
 impl FromRequestParts<AppStateHandle> for AnonymousUser {
     type Rejection = ErrorResponse;
@@ -73,8 +59,6 @@ impl From<RateLimitError> for ErrorResponse {
         ErrorResponse::RateLimited(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many_requests", error), after)
     }
 }
-
-impl OperationInput for NotSoldOutGuard {}
 
 impl OperationInput for AnonymousUser {}
 

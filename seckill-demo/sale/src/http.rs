@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{get, post};
@@ -22,10 +23,8 @@ use shop_platform::sales::{NewSale, StockTopUpRequest, sale};
 
 use crate::admission::limits::RequestRateLimiters;
 use crate::admission::proofs::{ProofError, ProofOfWorkVerifier};
-use crate::admission::sold_out::SoldOutCache;
 use crate::admission::tickets::{Ticket, TicketError, TicketIssuer};
-use crate::error_response::{ErrorResponse, default_to_no_store};
-use crate::extractors::{AnonymousUser, NotSoldOutGuard, RateCheckedUser};
+use crate::extractors::{AnonymousUser, RateCheckedUser};
 use crate::gate::{GateBuildError, GateError, GateRejection, GateStatus, RedisStockGate};
 use crate::order_client::OrderClientError;
 use crate::overview::{OverviewCache, SaleOverview};
@@ -35,6 +34,7 @@ use crate::purchases::{
 };
 use crate::queue_position::QueueTracker;
 use crate::reconciler::ReconcileError;
+use crate::responses::{CacheableResponse, ErrorResponse, default_to_no_store};
 use crate::sales::SaleOperations;
 
 pub const ABOUT: ApiInfo = ApiInfo {
@@ -62,7 +62,8 @@ pub struct AppState {
     pub access: Arc<AccessControl>,
     pub proofs: ProofOfWorkVerifier,
     pub tickets: TicketIssuer,
-    pub sold_out: SoldOutCache,
+    /// How long a proxy may cache the state of a sale, and that it is sold out.
+    pub cache_ttl: Duration,
     pub limits: RequestRateLimiters,
     pub queue_tracker: QueueTracker,
     pub(crate) stream_limiter: StreamLimiter,
@@ -80,7 +81,6 @@ pub fn routes() -> ApiRouter<AppStateHandle> {
     ApiRouter::new()
         .api_route("/sales", post(create).get(list))
         .api_route("/sales/{sale}", get(overview))
-        .api_route("/sales/{sale}/events", get(overview_events))
         .api_route("/sales/{sale}/warm-up", post(warm_up))
         .api_route("/sales/{sale}/start", post(start))
         .api_route("/sales/{sale}/stop", post(stop))
@@ -128,26 +128,15 @@ async fn overview(
     State(app): State<AppStateHandle>,
     _: AnonymousUser,
     Path(sale): Path<String>,
-) -> Reply<SaleOverview> {
-    Ok(Json(app.overviews.get(&sale).await.map_err(|error| order_client_problem(&error))?))
+) -> Result<CacheableResponse<SaleOverview>, Problem> {
+    Ok(CacheableResponse(app.cache_ttl, app.overviews.get(&sale).await.map_err(|error| order_client_problem(&error))?))
 }
 
-async fn list(State(app): State<AppStateHandle>, _: AnonymousUser) -> Reply<Vec<SaleOverview>> {
-    Ok(Json(app.overviews.list().await.map_err(|error| order_client_problem(&error))?))
-}
-
-async fn overview_events(
+async fn list(
     State(app): State<AppStateHandle>,
     _: AnonymousUser,
-    Path(sale): Path<String>,
-    Extension(stopping): Extension<ShutdownSignal>,
-) -> Result<EventStream<SaleOverview>, Problem> {
-    let snapshot = move || {
-        let overviews = app.overviews.clone();
-        let sale = sale.clone();
-        async move { overviews.get(&sale).await.map_err(|error| order_client_problem(&error)) }
-    };
-    EventStream::snapshots(stopping, snapshot).await
+) -> Result<CacheableResponse<Vec<SaleOverview>>, Problem> {
+    Ok(CacheableResponse(app.cache_ttl, app.overviews.list().await.map_err(|error| order_client_problem(&error))?))
 }
 
 /// Builds the sale's gate ahead of its start. A sale without a planned start opens at once. Returns `null` if the
@@ -181,8 +170,23 @@ async fn top_up(
     Ok(Json(app.sales.top_up(&sale, &key, added.units).await?))
 }
 
-async fn challenge(State(app): State<AppStateHandle>, _: AnonymousUser) -> Json<ChallengeResponse> {
-    Json(ChallengeResponse(app.proofs.challenge()))
+async fn challenge(
+    State(app): State<AppStateHandle>,
+    _: AnonymousUser,
+    Path(sale): Path<String>,
+) -> Result<Json<ChallengeResponse>, ErrorResponse> {
+    reject_if_sold_out(&app, &sale).await?;
+    Ok(Json(ChallengeResponse(app.proofs.challenge())))
+}
+
+/// Turns late buyers away before they have a ticket, with a response that a proxy may cache. The response to a purchase is
+/// never cached, because its sender may be a winner who repeats the request.
+async fn reject_if_sold_out(app: &AppState, sale_id: &str) -> Result<(), ErrorResponse> {
+    let gate = app.gate.status(sale_id).await?;
+    if gate.is_some_and(|gate| gate.left == 0) {
+        return Err(ErrorResponse::SoldOut(app.cache_ttl));
+    }
+    Ok(())
 }
 
 async fn ticket(
@@ -191,6 +195,7 @@ async fn ticket(
     Path(sale): Path<String>,
     JsonBody(TicketProofRequest { proof }): JsonBody<TicketProofRequest>,
 ) -> Result<Json<Ticket>, ErrorResponse> {
+    reject_if_sold_out(&app, &sale).await?;
     app.proofs.spend(proof.as_deref()).await?;
     Ok(Json(app.tickets.issue(&sale, &user)))
 }
@@ -198,21 +203,13 @@ async fn ticket(
 /// The last part of the path is a ticket. The same ticket makes the same purchase, however often it is posted.
 async fn buy(
     State(app): State<AppStateHandle>,
-    _: NotSoldOutGuard,
     RateCheckedUser(user_id): RateCheckedUser,
     Path((sale_id, ticket)): Path<(String, String)>,
     JsonBody(BuyRequest { quantity }): JsonBody<BuyRequest>,
 ) -> Result<AcceptedResponse<PurchaseResponse>, ErrorResponse> {
     let purchase_id = app.tickets.purchase_id(&ticket, &sale_id, &user_id)?;
-    let request = PurchaseRequest { purchase_id, sale_id: sale_id.clone(), user_id, quantity };
-    match Box::pin(app.purchases.buy(request)).await {
-        // A rejected request for several units does not prove that the sale is sold out.
-        Err(BuyError::Rejected(GateRejection::SoldOut)) if quantity == 1 => {
-            app.sold_out.insert(&sale_id);
-            Err(ErrorResponse::SoldOut(app.sold_out.ttl()))
-        }
-        result => Ok(AcceptedResponse(result?)),
-    }
+    let request = PurchaseRequest { purchase_id, sale_id, user_id, quantity };
+    Ok(AcceptedResponse(Box::pin(app.purchases.buy(request)).await?))
 }
 
 /// With `?wait`, responds once the purchase has an order or is rejected.

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
 use shop_platform::sales::{
     GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleWithStats,
-    StockTopUpRequest, sale,
+    StockReleaseRequest, StockTopUpRequest, sale,
 };
 use shop_platform::signature::Secret;
 use thiserror::Error;
@@ -66,6 +66,10 @@ impl OrderClient {
     pub async fn top_up(&self, sale_id: &str, key: &str, units: i64) -> Result<sale::Model, OrderClientError> {
         let request = self.http.post(self.path(&["sales", sale_id, "top-up"])).header("idempotency-key", key);
         self.send(request.json(&StockTopUpRequest { units })).await
+    }
+
+    pub async fn release(&self, sale_id: &str, gate: StockReleaseRequest) -> Result<sale::Model, OrderClientError> {
+        self.send(self.http.post(self.path(&["sales", sale_id, "release"])).json(&gate)).await
     }
 
     pub async fn plan_gate(

@@ -83,8 +83,7 @@ impl OverviewCache {
     async fn newest(&self) -> Result<Vec<String>, OrderClientError> {
         let mut sales = self.order_client.recent_sales().await?;
         let now_ms = self.clock.now_ms();
-        let is_over = |sale: &sale::Model| matches!(SaleStage::at(sale, now_ms), SaleStage::Stopped | SaleStage::Ended);
-        sales.sort_by_key(|sale| (is_over(sale), Reverse(sale.created_ms)));
+        sales.sort_by_key(|sale| (SaleStage::at(sale, now_ms).is_over(), Reverse(sale.created_ms)));
         Ok(sales.into_iter().take(MAX_LISTED_SALES).map(|sale| sale.id).collect())
     }
 
@@ -121,6 +120,9 @@ impl OverviewCache {
 fn state(sale: &sale::Model, gate: Option<&GateStatus>, now_ms: i64) -> SaleState {
     let has_gate = gate.is_some_and(|gate| gate.epoch >= sale.epoch);
     match SaleStage::at(sale, now_ms) {
+        SaleStage::Stopped | SaleStage::Ended if !has_gate && sale.epoch > 0 && sale.holds_stock => {
+            SaleState::Rebuilding
+        }
         SaleStage::Stopped => SaleState::Stopped,
         SaleStage::Ended => SaleState::Ended,
         SaleStage::Planned => SaleState::Planned,

@@ -8,9 +8,9 @@ use futures_util::stream::unfold;
 use shop_platform::http::{EventStream, Problem};
 use tokio_util::sync::CancellationToken;
 
-use crate::error_response::ErrorResponse;
 use crate::purchases::{PurchaseProcessor, PurchaseProgress};
 use crate::queue_position::{MessageLocation, QueuePosition, QueueTracker};
+use crate::responses::ErrorResponse;
 
 /// Each open stream holds a connection and polls for changes. Further buyers poll.
 const MAX_STREAMS: usize = 2_000;

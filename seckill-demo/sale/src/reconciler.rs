@@ -1,5 +1,6 @@
-//! Reconciles the gate of each sale with the database and the clock: opens and ends sales, adds units, and rebuilds a gate
-//! that Redis has lost. Nobody has to call it, and several instances may do this at once. Knows no buyers.
+//! Reconciles the gate of each sale with the database and the clock: opens and ends sales, adds units, rebuilds a gate
+//! that Redis has lost, and releases the stock of a sale that is over. Nobody has to call it, and several instances
+//! may do this at once. Knows no buyers.
 
 use std::collections::HashMap;
 use std::mem::discriminant;
@@ -10,7 +11,7 @@ use futures_util::future::join_all;
 use mq_client::{Client, ClientError, MessageQueue, QueueOffset};
 use shop_platform::clock::Clock;
 use shop_platform::events;
-use shop_platform::sales::{GateStockSnapshotRequest, PURCHASES_GROUP, SaleStage, sale};
+use shop_platform::sales::{GateStockSnapshotRequest, PURCHASES_GROUP, SaleStage, StockReleaseRequest, sale};
 use thiserror::Error;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,7 @@ const MAX_ATTEMPTS: u32 = 100;
 pub enum ReconcileError {
     #[error("the gate is open")]
     Open,
-    #[error("{0} purchases of the last gate have no order yet; the sale opens by itself once they do")]
+    #[error("{0} purchases of the last gate have no order yet; the sale continues by itself once they do")]
     NotDrained(u64),
     #[error("cannot query the broker for unread purchases: {0}")]
     Queue(#[from] ClientError),
@@ -63,6 +64,10 @@ enum ReconcileAction {
     Nothing,
     Update,
     Build,
+    /// The closed gate has given these units to nobody, and its other purchases have their orders.
+    Release {
+        left_units: i64,
+    },
 }
 
 /// Compares a sale with its gate, which should be in this phase.
@@ -72,11 +77,18 @@ fn next_action(sale: &sale::Model, phase: GatePhase, gate: Option<&GateStatus>) 
             let is_stale = (gate.revision, gate.phase) < (sale.revision, phase);
             if is_stale || gate.initial < sale.initial_units {
                 ReconcileAction::Update
+            } else if phase == GatePhase::Closed
+                && sale.holds_stock
+                && gate.revision == sale.revision
+                && gate.left >= sale.left_units
+            {
+                ReconcileAction::Release { left_units: gate.left }
             } else {
                 ReconcileAction::Nothing
             }
         }
-        _ if phase == GatePhase::Closed => ReconcileAction::Nothing,
+        // A sale that is over needs its gate until it has released its units.
+        _ if phase == GatePhase::Closed && !sale.holds_stock => ReconcileAction::Nothing,
         _ => ReconcileAction::Build,
     }
 }
@@ -111,12 +123,12 @@ impl GateReconciler {
 
     pub async fn run(&self, shutdown: CancellationToken) {
         let sales = Mutex::default();
-        // Building a gate may take long. Nothing else waits for it.
+        // The other actions call the order service, which may take long. An update does not wait for them.
         let all = async {
             tokio::join!(
                 self.refresh_sales(&sales),
-                self.reconcile_loop(&sales, ReconcileAction::Update),
-                self.reconcile_loop(&sales, ReconcileAction::Build)
+                self.reconcile_loop(&sales, |action| action == ReconcileAction::Update),
+                self.reconcile_loop(&sales, |action| action != ReconcileAction::Update)
             );
         };
         shutdown.run_until_cancelled(all).await;
@@ -132,12 +144,12 @@ impl GateReconciler {
         }
     }
 
-    /// Periodically applies this action to every sale that needs it.
-    async fn reconcile_loop(&self, sales: &Mutex<Vec<sale::Model>>, action: ReconcileAction) {
+    /// Periodically applies the selected actions to every sale that needs one.
+    async fn reconcile_loop(&self, sales: &Mutex<Vec<sale::Model>>, is_selected: fn(ReconcileAction) -> bool) {
         let mut last_error_kind = None;
         loop {
             let known = lock(sales).clone();
-            let error = self.reconcile_all(&known, action).await.err();
+            let error = self.reconcile_all(&known, is_selected).await.err();
             let kind = error.as_ref().map(|error| (discriminant(error), error.needs_operator()));
             if kind != last_error_kind
                 && let Some(error) = error
@@ -150,15 +162,19 @@ impl GateReconciler {
     }
 
     /// Reconciles every sale, and returns the last error. A shard that is down does not stop the sales of other shards.
-    async fn reconcile_all(&self, sales: &[sale::Model], action: ReconcileAction) -> Result<(), ReconcileError> {
+    async fn reconcile_all(
+        &self,
+        sales: &[sale::Model],
+        is_selected: fn(ReconcileAction) -> bool,
+    ) -> Result<(), ReconcileError> {
         let statuses: Vec<_> = sales.iter().map(|sale| self.gate.status(&sale.id)).collect();
         let gates = join_all(statuses).await;
         let mut outcome = Ok(());
         for (sale, gate) in sales.iter().zip(gates) {
             let Some(phase) = phase(sale, self.clock.now_ms()) else { continue };
-            let result = match gate {
-                Ok(gate) if next_action(sale, phase, gate.as_ref()) != action => continue,
-                Ok(_) => self.apply(action, sale, phase).await,
+            let result = match gate.map(|gate| next_action(sale, phase, gate.as_ref())) {
+                Ok(action) if is_selected(action) => self.apply(action, sale, phase).await,
+                Ok(_) => continue,
                 Err(error) => Err(error.into()),
             };
             match result {
@@ -210,15 +226,19 @@ impl GateReconciler {
             ReconcileAction::Nothing => Ok(()),
             ReconcileAction::Update => Ok(self.gate.set(&sale.id, sale.revision, phase, sale.initial_units).await?),
             ReconcileAction::Build => self.build(sale).await,
+            ReconcileAction::Release { left_units } => {
+                self.order_client
+                    .release(&sale.id, StockReleaseRequest { revision: sale.revision, left_units })
+                    .await?;
+                Ok(())
+            }
         }
     }
 
     /// Builds the gate from the database. From then on, the database rejects purchases of older gates, so that none of them can
     /// take a unit that the new gate counts as left. Before that, the purchases in the queue become orders.
     async fn build(&self, sale: &sale::Model) -> Result<(), ReconcileError> {
-        if sale.epoch > 0 {
-            self.check_drained(sale).await?;
-        }
+        self.check_drained(sale).await?;
         let claim = self.gate.claim(&sale.id, sale.epoch).await?;
         let built = self.build_claimed(sale, &claim).await;
         if built.is_err() {
@@ -249,6 +269,9 @@ impl GateReconciler {
 
     /// Fails while the queue has purchases that the lost gate admitted. Later ones are those of other sales.
     async fn check_drained(&self, sale: &sale::Model) -> Result<(), ReconcileError> {
+        if sale.epoch == 0 {
+            return Ok(());
+        }
         let lost = (sale.id.clone(), sale.epoch);
         let known = lock(&self.lost_at).get(&lost).cloned();
         let ends = match known {

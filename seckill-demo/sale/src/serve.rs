@@ -19,7 +19,6 @@ use txn_sdk::Consumer;
 use crate::admission::AdmissionOptions;
 use crate::admission::limits::RequestRateLimiters;
 use crate::admission::proofs::ProofOfWorkVerifier;
-use crate::admission::sold_out::SoldOutCache;
 use crate::admission::tickets::TicketIssuer;
 use crate::connection::RedisConnection;
 use crate::gate::{GateError, RedisStockGate, SettleReservationResult};
@@ -83,7 +82,7 @@ impl FlashSaleService {
             gate: gate.clone(),
             proofs: ProofOfWorkVerifier::new(admission.proof_difficulty, &key, clock.clone(), redis),
             tickets: TicketIssuer::new(key.clone(), clock.clone()),
-            sold_out: SoldOutCache::new(admission.sold_out_ttl),
+            cache_ttl: admission.cache_ttl,
             limits: RequestRateLimiters::new(admission.per_user, admission.per_address),
             proxies: admission.proxies.into(),
             access: AccessControl::new(clock, key, Some(options.admin_token)),
@@ -125,7 +124,7 @@ impl FlashSaleService {
                 },
                 async {
                     shutdown.run_until_cancelled(report_misconfiguration(&gate)).await;
-                    reconciler.run(shutdown.clone()).await;
+                    Box::pin(reconciler.run(shutdown.clone())).await;
                     Ok(())
                 },
                 async { anyhow::Ok(settling.run_until(shutdown.cancelled()).await?) },

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::context::FaultContext;
+use crate::stack::api_client::by_card;
 use crate::stack::group::REPLICAS;
 use crate::stack::shop::{ShopDriver, text, until};
 
@@ -105,7 +106,7 @@ fn describe(rejections: &BTreeMap<String, u32>) -> String {
 async fn buy(shop: &ShopDriver, user: &str, rejections: &RejectionCounts) -> Result<String> {
     let placed = post_with_retry(shop, user, "/orders", &json!({"items": [{"product": "tea"}]}), rejections).await?;
     let order = text(&placed, "id")?;
-    post_with_retry(shop, user, &format!("/orders/{order}/pay"), &Value::Null, rejections).await?;
+    post_with_retry(shop, user, &format!("/orders/{order}/pay"), &by_card(), rejections).await?;
     shop.reaches(&shop.user(user), &order, "paid").await?;
     Ok(order)
 }

@@ -28,7 +28,7 @@ pub(super) struct FaultContext {
     /// The URL of the shop's Redis. `None` if somebody else started it.
     pub(super) own_redis: Option<String>,
     pub(super) uses_outbox: bool,
-    databases: ShopDatabases,
+    pub(super) databases: ShopDatabases,
 }
 
 impl FaultContext {

@@ -7,13 +7,13 @@ use order_service::logistics::shipments::Shipment;
 use order_service::orders::tables::coupon;
 use order_service::points::ledger;
 use order_service::red_packets::packets;
-use shop_simulators::gateway::Charge;
+use shop_simulators::gateway::tables::intent;
 
 use crate::stack::storage::{ShopDatabases, all_rows};
 
 /// The tables in which a payment has effects.
 pub(super) struct PaymentEffectRows {
-    charges: Vec<Charge>,
+    charges: Vec<intent::Model>,
     packets: Vec<packets::Model>,
     points: Vec<ledger::Model>,
     shipments: Vec<Shipment>,
@@ -32,10 +32,11 @@ impl PaymentEffectRows {
     }
 
     pub(super) fn effects(&self, order: &str) -> PaymentEffects {
-        let charges: Vec<_> = self.charges.iter().filter(|it| it.order_id == order && !it.is_cancelled).collect();
+        let charges: Vec<_> =
+            self.charges.iter().filter(|it| it.order_id == order && it.charged_ms.is_some()).collect();
         PaymentEffects {
             price_minor: charges.first().map_or(0, |it| it.amount_minor),
-            charged_minor: charges.iter().map(|it| it.amount_minor).sum(),
+            charged_minor: charges.iter().map(|it| it.received_minor).sum(),
             packet_minor: self.packets.iter().filter(|it| it.order_id == order).map(|it| it.amount_minor).sum(),
             points: self.points.iter().filter(|it| it.order_id == order).map(|it| it.points).sum(),
             has_parcel: self.shipments.iter().any(|it| it.order_id == order),

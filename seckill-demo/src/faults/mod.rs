@@ -29,7 +29,7 @@ use crate::stack::up::ShopProcessStack;
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
     KillOrderService,
-    DropCallback,
+    DropWebhook,
     PauseConsumer,
     DeliverTwice,
     SlowDatabase,
@@ -41,7 +41,7 @@ pub enum Fault {
 impl Fault {
     pub const ALL: [Self; 8] = [
         Self::KillOrderService,
-        Self::DropCallback,
+        Self::DropWebhook,
         Self::PauseConsumer,
         Self::DeliverTwice,
         Self::SlowDatabase,
@@ -72,8 +72,8 @@ impl Fault {
                 "order-service dies after it has committed a payment, before it sends END_TRANSACTION",
                 "the checkback publishes the message; the order has one red packet",
             ),
-            Self::DropCallback => {
-                ("a callback of the payment gateway gets lost", "the gateway calls again; the order is paid once")
+            Self::DropWebhook => {
+                ("a webhook of the payment gateway gets lost", "the gateway calls again; the order is paid once")
             }
             Self::PauseConsumer => (
                 "the red-packet service stands still for a while",
@@ -237,7 +237,7 @@ async fn inject(ctx: &FaultContext, fault: Fault) -> Result<String> {
     ctx.restore().await?;
     match fault {
         Fault::KillOrderService => orders::killed_before_end(ctx).await,
-        Fault::DropCallback => orders::callback_dropped(ctx).await,
+        Fault::DropWebhook => orders::webhook_dropped(ctx).await,
         Fault::PauseConsumer => consumers::paused(ctx).await,
         Fault::DeliverTwice => consumers::delivered_twice(ctx).await,
         Fault::SlowDatabase => sales::in_new_sale(ctx, |sale| sales::database_slow(ctx, sale)).await,

@@ -2,12 +2,14 @@
 
 use anyhow::{Result, bail, ensure};
 use mq_admin::explain::Stage;
+use sea_orm::{ColumnTrait, EntityTrait, QueryFilter};
 use shop_platform::events::ORDER_EVENTS;
 use shop_simulators::gateway::GatewayFaultPlan;
+use shop_simulators::gateway::tables::event;
 
 use super::context::FaultContext;
 use crate::stack::ready::ReadinessProbe;
-use crate::stack::shop::{number, until};
+use crate::stack::shop::until;
 
 const CRASH_POINT: &str = "txn-between-commit-and-end=return";
 /// With the outbox, the relay inside order-service sends the verdict.
@@ -54,14 +56,14 @@ pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<String> {
     )
 }
 
-pub(super) async fn callback_dropped(ctx: &FaultContext) -> Result<String> {
+pub(super) async fn webhook_dropped(ctx: &FaultContext) -> Result<String> {
     let shop = &ctx.shop;
     let lea = shop.user("lea");
-    let dropped = GatewayFaultPlan { drop_callbacks: 1, ..GatewayFaultPlan::default() };
+    let dropped = GatewayFaultPlan { drop_webhooks: 1, ..GatewayFaultPlan::default() };
     let (order, payment) = shop.with_faults(dropped, shop.buy_now(&lea, "tea")).await?;
-    let charge = shop.operator().get(shop.at.gateway, &format!("/charges/{payment}")).await?;
-    let failed_attempts = number(&charge, "attempts")?;
-    ensure!(failed_attempts > 0, "the callback of somebody else was dropped: try again when nobody else pays");
+    let events = event::Entity::find().filter(event::Column::IntentId.eq(payment)).all(&ctx.databases.gateway).await?;
+    let failed_attempts: i64 = events.iter().map(|event| event.failed_attempts).sum();
+    ensure!(failed_attempts > 0, "the webhook of somebody else was dropped: try again when nobody else pays");
     ctx.check_each_effect_once(&[order]).await?;
     Ok(format!("the gateway called {} times; the order is paid once, and has one red packet", failed_attempts + 1))
 }

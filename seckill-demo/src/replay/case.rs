@@ -9,12 +9,12 @@ use mq_admin::Admin;
 use mq_admin::explain::Stage;
 use mq_client::ClientOptions;
 use order_service::red_packets;
-use serde_json::Value;
 use shop_platform::clock::Clock;
 use shop_platform::events;
-use shop_platform::gateway::{ChargeRequest, GatewayClient};
-use shop_platform::http::{MerchantKey, http_client};
+use shop_platform::gateway::{GatewayClient, GatewayOptions, NewPayment};
+use shop_platform::http::http_client;
 use shop_platform::signature::Secret;
+use shop_simulators::gateway::CARD;
 use thiserror::Error;
 
 use super::outcome::{PRICE_MINOR, RedPacketAudit};
@@ -25,7 +25,7 @@ use crate::stack::api_client::ApiClient;
 use crate::stack::group::{REPLICAS, ReplicaGroup};
 use crate::stack::ports::PortAllocator;
 use crate::stack::process::{LogSink, ProcessSpec};
-use crate::stack::programs::{GATEWAY_SECRET, ProcessSpecFactory, StackAddresses};
+use crate::stack::programs::{GATEWAY_API_KEY, GATEWAY_WEBHOOK_SECRET, ProcessSpecFactory, StackAddresses};
 use crate::stack::ready::ReadinessProbe;
 use crate::stack::shop::{retry, until};
 use crate::stack::{catalogue, topics};
@@ -124,7 +124,7 @@ impl CrashScenarioRunner {
         };
         let while_down = match self.group {
             Some(group) => async move { group.successor_of(victim).await.map(drop) }.boxed(),
-            None if point.name == NEVER_PAID => refund_last_charge(self.programs.clone(), self.gateway()).boxed(),
+            None if point.name == NEVER_PAID => refund_last_charge(self.programs.clone(), self.gateway()?).boxed(),
             None => async { anyhow::Ok(()) }.boxed(),
         };
         let failpoints = point.failpoint(self.variant).context("this variant has no such point")?;
@@ -178,40 +178,35 @@ impl CrashScenarioRunner {
     }
 
     async fn pay_rival(&self, number: usize) -> Result<()> {
-        let charge = ChargeRequest {
-            pay_id: format!("pay-{number}"),
-            order_id: format!("order-{number}"),
-            amount_minor: PRICE_MINOR,
-            currency: "CNY".into(),
-            callback_url: format!("http://{}/gateway/callback", self.at.orders),
-        };
-        let gateway = self.gateway();
-        retry("the charge", || async { anyhow::Ok(gateway.charge(&charge).await?) }).await?;
-        self.wait_for_callbacks().await
+        let order_id = format!("order-{number}");
+        let new = NewPayment { order_id: &order_id, amount_minor: PRICE_MINOR, currency: "CNY", method: CARD };
+        let gateway = self.gateway()?;
+        let charge = || async { anyhow::Ok(gateway.confirm(&gateway.create(new, &order_id).await?, None).await?) };
+        retry("the charge", charge).await?;
+        self.wait_for_webhooks().await
     }
 
-    /// The buyer repeats requests that fail. The verdict of the previous payment is sent after its callback has returned, so
+    /// The buyer repeats requests that fail. The verdict of the previous payment is sent after its webhook has returned, so
     /// a process may die at that verdict while this order is placed.
     pub(super) async fn pay_shop(&self) -> Result<String> {
         let order_id = until("a new order", || async { self.buyer.place(self.at.orders, "tea").await.ok() }).await?;
         // The verdict of a new order is sent in the background, and must precede the payment.
         self.wait_for_stage(&order_id, events::ORDER_CLOSE_DUE, Stage::Delayed).await?;
-        let path = format!("/orders/{order_id}/pay");
         let charged = || async {
             // A repeated request continues the same payment. Only the gateway's table says whether it has charged.
-            let _ = self.buyer.post(self.at.orders, &path, &Value::Null).await;
+            let _ = self.buyer.pay(self.at.orders, &order_id).await;
             tables::charges(&self.programs).await.ok()?.iter().any(|charge| charge.order_id == order_id).then_some(())
         };
         until("the charge", charged).await?;
-        self.wait_for_callbacks().await?;
+        self.wait_for_webhooks().await?;
         Ok(order_id)
     }
 
-    async fn wait_for_callbacks(&self) -> Result<()> {
-        let acknowledged = || async {
-            tables::charges(&self.programs).await.ok()?.iter().all(|it| it.acknowledged_ms.is_some()).then_some(())
-        };
-        until("the gateway's callbacks to be acknowledged", acknowledged).await
+    async fn wait_for_webhooks(&self) -> Result<()> {
+        let pending = "SELECT count(*) FROM events WHERE acknowledged_ms IS NULL";
+        let acknowledged =
+            || async { (tables::numbers(&self.programs, "gateway", pending).await.ok()? == [0]).then_some(()) };
+        until("the gateway's webhooks to be acknowledged", acknowledged).await
     }
 
     async fn wait_for_stage(&self, order_id: &str, topic: &str, stage: Stage) -> Result<()> {
@@ -252,9 +247,13 @@ impl CrashScenarioRunner {
         Ok(Admin::new(ClientOptions::new(self.at.name_server.to_string()))?)
     }
 
-    fn gateway(&self) -> GatewayClient {
-        let merchant = MerchantKey { secret: Secret::new(GATEWAY_SECRET), clock: Clock::system() };
-        GatewayClient::new(format!("http://{}", self.at.gateway), merchant)
+    fn gateway(&self) -> Result<GatewayClient> {
+        let options = GatewayOptions {
+            url: format!("http://{}", self.at.gateway),
+            api_key: Secret::new(GATEWAY_API_KEY),
+            webhook_secret: Secret::new(GATEWAY_WEBHOOK_SECRET),
+        };
+        GatewayClient::new(options, Clock::system())
     }
 }
 
@@ -264,5 +263,6 @@ fn with_fast_checks(service: ProcessSpec) -> ProcessSpec {
 
 async fn refund_last_charge(programs: ProcessSpecFactory, gateway: GatewayClient) -> Result<()> {
     let charge = tables::charges(&programs).await?.pop().context("the gateway has no charge")?;
-    retry("the refund", || async { anyhow::Ok(gateway.refund(&charge.pay_id).await?) }).await.map(drop)
+    retry("the refund", || async { anyhow::Ok(gateway.refund(&charge.id, charge.amount_minor, &charge.id).await?) })
+        .await
 }

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use axum::Router;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post};
-use axum::{Json, Router};
 use mq_client::{ConsumeFrom, Producer, PullConsumer};
 use order_service::red_packets::GROUP;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement};
-use shop_platform::events::{self, ORDER_EVENTS, tag};
-use shop_platform::gateway::ChargeReport;
+use shop_platform::clock::Clock;
+use shop_platform::events::{self, ORDER_EVENTS, OrderTask, tag};
+use shop_platform::gateway::{GatewayClient, WEBHOOK_SIGNATURE_HEADER};
 use shop_platform::{database, http};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -27,53 +28,65 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 struct RivalOrders {
     db: DatabaseConnection,
     producer: Producer,
+    gateway: GatewayClient,
     send_in_transaction: bool,
 }
 
-/// Serves the gateway's callback until shutdown.
+/// Serves the gateway's webhook until shutdown.
 pub async fn orders(args: RivalArgs, shutdown: CancellationToken) -> Result<()> {
     let db = database::connect(&args.database_url).await?;
     db.execute_unprepared("CREATE TABLE IF NOT EXISTS paid_orders (order_id TEXT PRIMARY KEY)").await?;
     let producer = Producer::builder(args.namesrv_addr.as_str()).group("rival-orders").build().await?;
-    let orders = RivalOrders { db, producer, send_in_transaction: args.send_in_transaction };
-    let router = Router::new().route("/gateway/callback", post(callback)).route("/readyz", get(http::alive));
+    let gateway = GatewayClient::new(args.gateway.into(), Clock::system())?;
+    let orders = RivalOrders { db, producer, gateway, send_in_transaction: args.send_in_transaction };
+    let router = Router::new().route("/gateway/webhook", post(webhook)).route("/readyz", get(http::alive));
     http::serve(args.listen.bind().await?, router.with_state(Arc::new(Mutex::new(orders))), shutdown).await;
     Ok(())
 }
 
-async fn callback(State(orders): State<Arc<Mutex<RivalOrders>>>, Json(charge): Json<ChargeReport>) -> StatusCode {
+async fn webhook(State(orders): State<Arc<Mutex<RivalOrders>>>, headers: HeaderMap, body: String) -> StatusCode {
     // The payment runs in its own task, so its send retries continue if the gateway disconnects. The gateway's next
-    // callback waits for the mutex.
-    let paying = mq_process::spawn(async move { Box::pin(orders.lock().await.pay(&charge)).await });
+    // webhook waits for the mutex.
+    let paying = mq_process::spawn(async move { Box::pin(orders.lock().await.handle(&headers, &body)).await });
     if let Err(error) = paying.await.unwrap_or_else(|panic| Err(panic.into())) {
-        tracing::warn!(%error, "a callback failed; the gateway will retry it");
+        tracing::warn!(%error, "a webhook failed; the gateway will retry it");
         return StatusCode::INTERNAL_SERVER_ERROR;
     }
     StatusCode::OK
 }
 
 impl RivalOrders {
-    async fn pay(&self, charge: &ChargeReport) -> Result<()> {
+    async fn handle(&self, headers: &HeaderMap, body: &str) -> Result<()> {
+        let signature = headers.get(WEBHOOK_SIGNATURE_HEADER).context("the webhook has no signature")?.to_str()?;
+        let id = self.gateway.read_webhook(signature, body.as_bytes())?.context("the webhook names no payment")?;
+        let charge = self.gateway.payment(&id).await?;
+        if charge.refundable_minor() == 0 {
+            return Ok(());
+        }
+        self.pay(&charge.order_id.context("the payment names no order")?).await
+    }
+
+    async fn pay(&self, order_id: &str) -> Result<()> {
         let tx = database::begin(&self.db).await?;
-        let insert = statement("INSERT OR IGNORE INTO paid_orders VALUES (?)", charge);
-        if charge.refunded || tx.execute_raw(insert).await?.rows_affected() == 0 {
+        let insert = statement("INSERT OR IGNORE INTO paid_orders VALUES (?)", order_id);
+        if tx.execute_raw(insert).await?.rows_affected() == 0 {
             return Ok(tx.rollback().await?);
         }
         if self.send_in_transaction {
-            self.send_with_retries(charge).await?;
+            self.send_with_retries(order_id).await?;
         }
         reach("rival-before-commit");
         tx.commit().await?;
         reach("rival-after-commit");
         if !self.send_in_transaction {
-            self.send_with_retries(charge).await?;
+            self.send_with_retries(order_id).await?;
         }
         Ok(())
     }
 
-    async fn send_with_retries(&self, charge: &ChargeReport) -> Result<()> {
+    async fn send_with_retries(&self, order_id: &str) -> Result<()> {
         let send = || async {
-            self.producer.send(events::message(ORDER_EVENTS, &charge.order_id, charge).tags(tag::PAID)).await?;
+            self.producer.send(events::task(ORDER_EVENTS, order_id).tags(tag::PAID)).await?;
             anyhow::Ok(())
         };
         retry("the broker's acknowledgement", send).await?;
@@ -95,9 +108,9 @@ pub async fn red_packets(args: RivalArgs, shutdown: CancellationToken) -> Result
     let serving = mq_process::spawn(http::serve(args.listen.bind().await?, router, shutdown.clone()));
     while !shutdown.is_cancelled() {
         for message in retry("a pull", || async { anyhow::Ok(consumer.poll(POLL_INTERVAL).await?) }).await? {
-            let charge: ChargeReport = message.json()?;
+            let paid: OrderTask = message.json()?;
             reach("rival-before-work");
-            db.execute_raw(statement(&insert, &charge)).await?;
+            db.execute_raw(statement(&insert, &paid.order_id)).await?;
             reach("rival-before-ack");
             let next = message.queue_offset.plus(1);
             retry("the offset commit", || async { anyhow::Ok(consumer.commit_at(&message.queue, next).await?) })
@@ -108,6 +121,6 @@ pub async fn red_packets(args: RivalArgs, shutdown: CancellationToken) -> Result
     Ok(serving.await?)
 }
 
-fn statement(sql: &str, charge: &ChargeReport) -> Statement {
-    Statement::from_sql_and_values(DbBackend::Sqlite, sql, [charge.order_id.as_str().into()])
+fn statement(sql: &str, order_id: &str) -> Statement {
+    Statement::from_sql_and_values(DbBackend::Sqlite, sql, [order_id.into()])
 }

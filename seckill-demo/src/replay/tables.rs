@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use sea_orm::{ConnectOptions, ConnectionTrait, Database, DbBackend, FromQueryResult, QueryResult, Statement};
-use shop_simulators::gateway::Charge;
+use shop_simulators::gateway::tables::intent;
 
 use super::outcome::RedPacketAudit;
 use crate::stack::programs::ProcessSpecFactory;
@@ -13,7 +13,7 @@ use crate::stack::shop::retry;
 /// Compares the money in each order's packets with the charges that the gateway has kept.
 pub(super) async fn audit(programs: &ProcessSpecFactory) -> Result<RedPacketAudit> {
     let charges = charges(programs).await?;
-    let paid: Vec<_> = charges.into_iter().filter(|it| it.refunded_ms.is_none()).map(|it| it.order_id).collect();
+    let paid: Vec<_> = charges.into_iter().filter(|it| it.kept_minor() > 0).map(|it| it.order_id).collect();
     let mut issued = BTreeMap::<String, i64>::new();
     for row in query(programs, "red-packets", "SELECT order_id, amount_minor FROM red_packets").await? {
         *issued.entry(row.try_get_by_index(0)?).or_default() += row.try_get_by_index::<i64>(1)?;
@@ -22,9 +22,10 @@ pub(super) async fn audit(programs: &ProcessSpecFactory) -> Result<RedPacketAudi
 }
 
 /// Returns the gateway's charges, oldest first.
-pub(super) async fn charges(programs: &ProcessSpecFactory) -> Result<Vec<Charge>> {
-    let rows = query(programs, "gateway", "SELECT * FROM charges WHERE NOT is_cancelled ORDER BY rowid").await?;
-    rows.iter().map(|row| Ok(Charge::from_query_result(row, "")?)).collect()
+pub(super) async fn charges(programs: &ProcessSpecFactory) -> Result<Vec<intent::Model>> {
+    let rows =
+        query(programs, "gateway", "SELECT * FROM payment_intents WHERE charged_ms IS NOT NULL ORDER BY rowid").await?;
+    rows.iter().map(|row| Ok(intent::Model::from_query_result(row, "")?)).collect()
 }
 
 pub(super) async fn numbers(programs: &ProcessSpecFactory, service: &str, sql: &str) -> Result<Vec<i64>> {

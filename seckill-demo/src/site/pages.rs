@@ -16,7 +16,8 @@ const NO_PAGES: &[u8] = include_bytes!("no_pages.html");
 struct PageAssets;
 
 pub(super) async fn index() -> Response {
-    ([(CACHE_CONTROL, "no-cache"), (X_FRAME_OPTIONS, "DENY")], assets::index::<PageAssets>(NO_PAGES)).into_response()
+    ([(CACHE_CONTROL, "max-age=0, s-maxage=1"), (X_FRAME_OPTIONS, "DENY")], assets::index::<PageAssets>(NO_PAGES))
+        .into_response()
 }
 
 pub(super) async fn asset(Path(name): Path<String>) -> Result<Response, Problem> {

@@ -4,12 +4,14 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
+use reqwest::redirect::Policy;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
-use shop_platform::http::{ADMIN_HEADER, Problem};
+use shop_platform::http::{ADMIN_HEADER, Problem, http_client_builder};
 use shop_platform::signature::Secret;
+use shop_simulators::gateway::CARD;
 use uuid::Uuid;
 
 use super::programs::{ADMIN_TOKEN, SESSION_KEY};
@@ -68,6 +70,12 @@ impl ApiClient {
         Ok(placed["id"].as_str().with_context(|| format!("the order has no id: {placed}"))?.to_owned())
     }
 
+    /// Starts the payment of an order with a card that works. Returns the gateway's id of the payment.
+    pub async fn pay(&self, orders: SocketAddr, order: &str) -> Result<String> {
+        let started = self.post(orders, &format!("/orders/{order}/pay"), &by_card()).await?;
+        Ok(started["gateway_id"].as_str().with_context(|| format!("the payment has no id: {started}"))?.to_owned())
+    }
+
     /// Returns the response, or the service's rejection. Each request has an idempotency key of its own.
     pub async fn request(
         &self,
@@ -82,6 +90,19 @@ impl ApiClient {
         let reply = request.json(body).send().await?;
         if reply.status().is_success() { Ok(Ok(reply.json().await?)) } else { Ok(Err(reply.json().await?)) }
     }
+}
+
+/// The body of a payment with a card that works.
+#[must_use]
+pub fn by_card() -> Value {
+    json!({"method": CARD})
+}
+
+/// Presses "pay" or "decline" on the gateway's page of a payment, which leads to the payment's `return_url`.
+pub async fn decide_at_gateway(gateway: SocketAddr, payment: &str, pays: bool) -> Result<()> {
+    let http = http_client_builder().redirect(Policy::none()).build()?;
+    let request = http.post(format!("http://{gateway}/checkout/{payment}")).form(&[("pay", pays)]);
+    Ok(request.send().await?.error_for_status().map(drop)?)
 }
 
 /// The token that the user would get for his password.

@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
-use anyhow::Result;
-use serde_json::json;
+use anyhow::{Result, bail};
+use reqwest::Method;
+use serde_json::{Value, json};
 use shop_platform::clock::Clock;
 use shop_platform::http::http_client;
 use shop_platform::sales::sale;
@@ -22,15 +23,22 @@ const SALES: [(&str, i64, u32, i64); 3] = [("book", 990, 20, 5), ("tea", 2_900, 
 const MINUTE_MS: i64 = 60_000;
 const SALE_DURATION_MS: i64 = 12 * 60 * MINUTE_MS;
 
-/// Adds the products to the catalogue of a demo's order service.
+/// Adds the missing products to the catalogue of a demo's order service. The others stay as they were edited.
 pub async fn fill(orders: SocketAddr) -> Result<()> {
     fill_as(&ApiClient::operator(&http_client()), orders).await
 }
 
 pub async fn fill_as(operator: &ApiClient, orders: SocketAddr) -> Result<()> {
     for (id, name, price_minor) in PRODUCTS {
-        let product = json!({"name": name, "price_minor": price_minor, "total_units": UNITS_PER_PRODUCT});
-        operator.put(orders, &format!("/products/{id}"), &product).await?;
+        let path = format!("/products/{id}");
+        match operator.request(Method::GET, orders, &path, &Value::Null).await? {
+            Ok(_) => {}
+            Err(problem) if problem.status().is_client_error() => {
+                let product = json!({"name": name, "price_minor": price_minor, "total_units": UNITS_PER_PRODUCT});
+                operator.put(orders, &path, &product).await?;
+            }
+            Err(problem) => bail!("cannot read product {id}: {problem}"),
+        }
     }
     Ok(())
 }
@@ -54,7 +62,13 @@ pub(super) async fn plan_sales(at: &StackAddresses) -> Result<()> {
             "starts_ms": starts_ms,
             "ends_ms": starts_ms + SALE_DURATION_MS,
         });
-        operator.post(at.sale, "/sales", &sale).await?;
+        match operator.request(Method::POST, at.sale, "/sales", &sale).await? {
+            Ok(_) => {}
+            Err(problem) if problem.name() == "sold_out" => {
+                tracing::warn!(product, "too few units are left for a sale")
+            }
+            Err(problem) => bail!("cannot create a sale of {product}: {problem}"),
+        }
     }
     Ok(())
 }

@@ -37,13 +37,15 @@ fn configuration(listen: SocketAddr, at: &StackAddresses) -> Result<String> {
     Ok(services(&usual).iter().zip(services(at)).fold(text, |text, (usual, now)| text.replace(usual, &now)))
 }
 
-/// The paths that only a demo has: those of the supervisor, and the faults of the simulated payment gateway. The scripts are
-/// not buffered, because nginx warns when it buffers a response in a file.
+/// The paths that only a demo has: those of the supervisor, and the page and the controls of the simulated payment gateway.
+/// nginx caches the pages.
 fn demo_locations(StackAddresses { site, gateway, .. }: &StackAddresses) -> String {
     format!(
-        "location ~ ^/($|assets/) {{ proxy_pass http://{site}; proxy_buffering off; gzip on; gzip_types text/javascript text/css; }}
+        "location ~ ^/($|assets/) {{ proxy_pass http://{site}; proxy_cache shared; proxy_cache_key $uri; gzip on; gzip_types text/javascript text/css; }}
 location ~ ^/(demo|faults)(/|$) {{ proxy_pass http://{site}; proxy_read_timeout 10m; }}
 location = /gateway/faults {{ proxy_pass http://{gateway}/faults; }}
+location = /gateway/pending-refunds {{ proxy_pass http://{gateway}/pending-refunds; }}
+location /gateway/checkout/ {{ proxy_pass http://{gateway}/checkout/; }}
 location = /openapi/demo.json {{ proxy_pass http://{site}/openapi.json; }}
 "
     )

@@ -11,7 +11,8 @@ use super::process::{ProcessSpec, child_command};
 use super::ready::ReadinessProbe;
 
 /// The secrets that the services of one stack share. Only for a demo on loopback.
-pub const GATEWAY_SECRET: &str = "checkback-demo-gateway";
+pub const GATEWAY_API_KEY: &str = "checkback-demo-gateway";
+pub const GATEWAY_WEBHOOK_SECRET: &str = "checkback-demo-webhooks";
 const PARTNERS_SECRET: &str = "checkback-demo-partners";
 pub const SESSION_KEY: &str = "checkback-demo-sessions";
 pub const ADMIN_TOKEN: &str = "checkback-demo-admin";
@@ -140,7 +141,8 @@ impl ProcessSpecFactory {
             .env("OUTBOX", self.uses_outbox.to_string())
             .env("ORDER_SERVICE_URL", format!("http://{}", self.at.orders))
             .env("GATEWAY_URL", format!("http://{}", self.at.gateway))
-            .env("GATEWAY_SECRET", GATEWAY_SECRET)
+            .env("GATEWAY_API_KEY", GATEWAY_API_KEY)
+            .env("GATEWAY_WEBHOOK_SECRET", GATEWAY_WEBHOOK_SECRET)
             .env("PARTNERS_URL", format!("http://{}", self.at.partners))
             .env("PARTNERS_SECRET", PARTNERS_SECRET)
             .env("SESSION_KEY", SESSION_KEY)
@@ -245,6 +247,9 @@ impl ProcessSpecFactory {
     #[must_use]
     pub fn gateway(&self) -> ProcessSpec {
         self.service("gateway", "seckill-demo", "gateway", self.at.gateway)
+            .env("WEBHOOK_URL", format!("http://{}/gateway/webhook", self.at.orders))
+            // A path, because browsers reach nginx under any name.
+            .env("PUBLIC_URL", "/gateway")
     }
 
     #[must_use]

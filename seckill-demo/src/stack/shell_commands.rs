@@ -39,7 +39,7 @@ impl ExampleCommandContext {
         format!(
             r#"{login}ORDER=$(curl -sS http://{orders}/orders -H "$ADA" -H "Idempotency-Key: $(date +%s)" \
   -d '{{"items":[{{"product":"tea"}}]}}' | cut -d'"' -f4)
-curl -sS -X POST "http://{orders}/orders/$ORDER/pay" -H "$ADA"; echo
+curl -sS "http://{orders}/orders/$ORDER/pay" -H "$ADA" -d '{{"method":"pm_card_visa"}}'; echo
 curl -sS "http://{orders}/orders/$ORDER?wait=60" -H "$ADA"; echo
 kill -9 "$(cat '{pid}')"
 curl -sS "http://{red_packets}/packets/$ORDER?wait=60" -H "$ADA"; echo

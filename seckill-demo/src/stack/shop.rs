@@ -11,7 +11,8 @@ use flash_sale::buyer::Buyer;
 use reqwest::Client;
 use serde_json::{Value, json};
 use shop_platform::http::http_client;
-use shop_simulators::gateway::GatewayFaultPlan;
+use shop_simulators::gateway::tables::intent;
+use shop_simulators::gateway::{CARD, GatewayFaultPlan};
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::load::buyers::client_from;
@@ -83,11 +84,15 @@ impl ShopDriver {
         Ok((order, payment))
     }
 
-    /// Returns the payment's id. The order is paid when the gateway has called back.
+    /// Returns the gateway's id of the payment. The order is paid when the gateway's webhook has arrived.
     pub(crate) async fn start_payment(&self, buyer: &ApiClient, order: &str) -> Result<String> {
+        text(&self.start_payment_by(CARD, buyer, order).await?, "gateway_id")
+    }
+
+    pub(crate) async fn start_payment_by(&self, method: &str, buyer: &ApiClient, order: &str) -> Result<Value> {
         self.payers.lock().expect("nobody panics with this lock").insert(buyer.id().to_owned());
-        let started = buyer.post(self.at.orders, &format!("/orders/{order}/pay"), &Value::Null).await?;
-        text(&started, "pay_id")
+        let request = json!({"method": method, "return_url": format!("http://{}/", self.at.proxy)});
+        buyer.post(self.at.orders, &format!("/orders/{order}/pay"), &request).await
     }
 
     /// Waits until the order was in this state, and returns it. It may have moved on since.
@@ -111,13 +116,12 @@ impl ShopDriver {
         self.reaches(buyer, order, "refunded").await
     }
 
-    /// Returns true if the gateway has returned the money of this payment.
-    pub(crate) async fn is_returned(&self, payment: &str) -> Result<bool> {
-        let charge = self.operator().get(self.at.gateway, &format!("/charges/{payment}")).await?;
-        Ok(charge["refunded_ms"].is_i64())
+    /// Reads a payment from the gateway's books.
+    pub(crate) async fn at_gateway(&self, payment: &str) -> Result<intent::Model> {
+        Ok(serde_json::from_value(self.operator().get(self.at.gateway, &format!("/payments/{payment}")).await?)?)
     }
 
-    /// Compares the payments with the gateway's statement, as the order service does once a minute.
+    /// Compares the payments with the gateway's events, as the order service does once a minute.
     pub(crate) async fn reconcile(&self) -> Result<()> {
         self.operator().post(self.at.orders, "/reconciliation", &Value::Null).await.map(drop)
     }

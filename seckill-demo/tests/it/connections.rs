@@ -26,7 +26,8 @@ impl PaymentGatewayProcess {
         let limited = format!("ulimit -n {DESCRIPTORS} && exec \"$0\" \"$@\"");
         let child = Command::new("sh")
             .args(["-c", &limited, env!("CARGO_BIN_EXE_seckill-demo"), "gateway"])
-            .args(["--listen", &address.to_string(), "--gateway-secret", "known to both sides"])
+            .args(["--listen", &address.to_string(), "--gateway-api-key", "known to both sides"])
+            .args(["--gateway-webhook-secret", "known to both sides"])
             .args(["--database-url", &shop_platform::database::sqlite_url(&directory.join("gateway.db"))])
             .stdin(Stdio::null())
             .spawn()
@@ -57,9 +58,9 @@ fn idle_and_slow_clients_are_closed_and_the_next_one_is_served() {
     let gateway = PaymentGatewayProcess::start(directory.path());
     let idle: Vec<_> = (0..IDLE).map(|_| gateway.connect()).collect();
     let mut slow = gateway.connect();
-    slow.write_all(b"GET /charges HTTP/1.1\r\nHost: ").unwrap();
+    slow.write_all(b"GET /totals HTTP/1.1\r\nHost: ").unwrap();
     let mut without_body = gateway.connect();
-    without_body.write_all(b"POST /charge HTTP/1.1\r\nHost: gateway\r\nContent-Length: 10\r\n\r\n{").unwrap();
+    without_body.write_all(b"POST /checkout/pi_1 HTTP/1.1\r\nHost: gateway\r\nContent-Length: 10\r\n\r\n{").unwrap();
 
     // It sends requests forever and reads no response, so that the gateway can send nothing more.
     let mut deaf = gateway.connect();

@@ -8,10 +8,10 @@ use mq_test_support::try_eventually;
 use mq_testkit::process::{MqProcess, free_ports, mq_binary, workspace_binary};
 use seckill_demo::stack::api_client::ApiClient;
 use seckill_demo::stack::process::{LogSink, Process, ProcessSpec};
-use seckill_demo::stack::programs::{ADMIN_TOKEN, GATEWAY_SECRET, SESSION_KEY};
+use seckill_demo::stack::programs::{ADMIN_TOKEN, GATEWAY_API_KEY, GATEWAY_WEBHOOK_SECRET, SESSION_KEY};
 use seckill_demo::stack::ready::ReadinessProbe;
 use seckill_demo::stack::{catalogue, topics};
-use serde_json::Value;
+use serde_json::json;
 use shop_platform::database::sqlite_url;
 use shop_platform::events;
 use shop_platform::http::http_client;
@@ -67,7 +67,9 @@ impl ShopProcessFixture {
             .env("DATABASE_URL", sqlite_url(&self.database(name)))
             .env("NAMESRV_ADDR", self.mq.name_server.to_string())
             .env("GATEWAY_URL", format!("http://{}", self.gateway))
-            .env("GATEWAY_SECRET", GATEWAY_SECRET)
+            .env("GATEWAY_API_KEY", GATEWAY_API_KEY)
+            .env("GATEWAY_WEBHOOK_SECRET", GATEWAY_WEBHOOK_SECRET)
+            .env("WEBHOOK_URL", format!("http://{}/gateway/webhook", self.orders))
             .env("SESSION_KEY", SESSION_KEY)
             .env("ADMIN_TOKEN", ADMIN_TOKEN)
             .env("CHECK_INTERVAL_MS", "500")
@@ -91,7 +93,7 @@ impl ShopProcessFixture {
     /// Lets the gateway charge a new order, and returns the order's number.
     async fn pay(&self) -> String {
         let order = self.buyer.place(self.orders, "tea").await.unwrap();
-        self.buyer.post(self.orders, &format!("/orders/{order}/pay"), &Value::Null).await.unwrap();
+        self.buyer.pay(self.orders, &order).await.unwrap();
         order
     }
 
@@ -126,6 +128,17 @@ impl ShopProcessFixture {
     async fn until<O: mq_test_support::ConditionOutcome>(&self, what: &str, poll: impl AsyncFnMut() -> O) -> O::Value {
         try_eventually(what, poll).await.unwrap_or_else(|error| panic!("{error}\n{}", log(self.directory.path())))
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edited_product_survives_the_demos_next_start() {
+    let (shop, _gateway) = ShopProcessFixture::open().await;
+    let _orders = shop.start_orders().await;
+    let operator = ApiClient::operator(&http_client());
+    let edited = json!({"name": "Black tea", "price_minor": 100, "total_units": 500});
+    let stored = operator.put(shop.orders, "/products/tea", &edited).await.unwrap();
+    catalogue::fill(shop.orders).await.unwrap();
+    assert_eq!(operator.get(shop.orders, "/products/tea").await.unwrap(), stored);
 }
 
 fn log(directory: &Path) -> String {

@@ -12,5 +12,5 @@ async fn workflows_pass_on_our_broker() {
     up.args(["up", "--check", "--buyers", "200", "--name-server", &mq.name_server.to_string()]);
     let output = up.kill_on_drop(true).output().await.unwrap();
     let [table, log] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
-    assert!(output.status.success() && table.contains("14 of 14 workflows passed"), "{log}\n{table}");
+    assert!(output.status.success() && table.contains("15 of 15 workflows passed"), "{log}\n{table}");
 }

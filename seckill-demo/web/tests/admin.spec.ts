@@ -1,6 +1,6 @@
 import { cells, follow, panel, press, row, stat } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { inspect, orderTea, pay, test } from "./shop";
+import { expectState, inspect, orderTea, pay, test } from "./shop";
 
 test("an operator plans, warms up, starts, enlarges and stops a campaign, and its stock adds up", async ({ page }) => {
   await page.goto("/#/admin");
@@ -26,12 +26,12 @@ test("an operator plans, warms up, starts, enlarges and stops a campaign, and it
   await inspect(page, "stock");
 });
 
-test("a reconciliation finds a lost callback, and lists and report show the payment's refund", async ({ page }) => {
+test("a reconciliation finds a lost webhook, and lists and report show the payment's refund", async ({ page }) => {
   const order = await orderTea(page);
   const planned = page.waitForResponse("**/gateway/faults");
   const charged = page.waitForResponse("**/pay");
-  await pay(page, "The gateway loses its callback");
-  expect(await (await planned).json()).toMatchObject({ lose_callbacks: 1 });
+  await pay(page, "The gateway loses its webhook");
+  expect(await (await planned).json()).toMatchObject({ lose_webhooks: 1 });
   await charged;
   const day = new Date().toISOString().slice(0, 10);
   await page.goto("/#/admin/payments");
@@ -54,6 +54,27 @@ test("a reconciliation finds a lost callback, and lists and report show the paym
   await page.getByLabel("Day", { exact: true }).fill(day);
   await expect(stat(page, "Refunded")).toHaveText(/^¥[1-9]/);
   await inspect(page, "daily-sales");
+});
+
+test("an operator sees a refund that has failed, and tries again", async ({ page }) => {
+  const order = await orderTea(page);
+  const headers = { "x-admin-token": (await (await page.request.get("/demo")).json()).admin_token };
+  const gateway = async (method: string, path: string, data: object) =>
+    (await page.request.fetch(`/gateway/${path}`, { method, headers, data })).json();
+  const orderPage = page.url();
+  await pay(page, "Your card works");
+  await expectState(page, "Shipped");
+  await gateway("PUT", "faults", { hold_refunds: 1 });
+  await page.goto("/#/admin/payments");
+  await press(row(page, order), "Refund");
+  await expect.poll(() => gateway("POST", "pending-refunds", { succeed: false })).toBe(1);
+  await page.goto(orderPage);
+  await expect(panel(page, "Summary")).toContainText("The refund has failed");
+  await page.goto("/#/admin/refunds");
+  await expect(row(page, order)).toContainText("Refund failed");
+  await inspect(page, "failed-refund");
+  await press(row(page, order), "Try again");
+  await expect(row(page, order)).toContainText("Refunded");
 });
 
 test("an unpaid order holds a unit of its product", async ({ page }) => {

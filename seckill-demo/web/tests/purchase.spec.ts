@@ -60,7 +60,7 @@ test("a payment that the gateway rejected can be made again, and earns a coupon 
   await orderTea(page);
   await pay(page, "The gateway fails");
   await expect(page.getByRole("alert")).toContainText("The gateway did not confirm");
-  await pay(page, "The gateway works");
+  await pay(page, "Your card works");
   await press(page, "I have the parcel");
   await expectState(page, "Completed");
   const earning = page.url();
@@ -99,22 +99,26 @@ test("an order is paid although the gateway times out, and its buyer gets a refu
   await expect(page.getByText("积分: +88", { exact: true })).toBeVisible();
 });
 
-test("a buyer sees the refund of an order that was charged and closed", async ({ page }) => {
+test("a buyer sees the refund of a charge that did not pay the order", async ({ page }) => {
   await orderTea(page);
-  // The periodic reconciliation may pay the order before it is cancelled. Then the test needs another order.
-  for (;;) {
-    const charged = page.waitForResponse("**/pay");
-    await pay(page, "The gateway loses its callback");
-    const request = (await charged).request();
-    const headers = { authorization: `${await request.headerValue("authorization")}` };
-    if ((await page.request.post(request.url().replace(/pay$/, "cancel"), { headers })).status() !== 409) break;
-    await orderTea(page);
-  }
-  const order = page.url();
-  await page.goto("/#/admin/payments");
-  await press(panel(page, "Reconciliation"), "Reconcile now");
-  await page.goto(order);
-  await expect(panel(page, "Summary")).toContainText(/You were charged ¥88.00.*You have the money back/);
+  await pay(page, "The gateway charges a cent too little");
+  await expect(panel(page, "Summary")).toContainText(/You were charged ¥87.99.*You have the money back/);
+  await pay(page, "Your card is declined");
+  await expect(page.getByRole("alert")).toContainText("The payment was declined");
+  await press(page, "Cancel the order");
+  await expectState(page, "Closed");
+});
+
+test("a buyer declines on the gateway's page, comes back, and then pays there", async ({ page }) => {
+  await orderTea(page);
+  await pay(page, "You pay with Alipay");
+  await expect(page.getByText("88.00 CNY")).toBeVisible();
+  await press(page, /^Decline/);
+  await expect(page.getByRole("alert")).toContainText("The payment was declined");
+  await inspect(page, "declined");
+  await pay(page, "You pay with Alipay");
+  await press(page, /^Pay · /);
+  await expectState(page, "Shipped");
 });
 
 test("a buyer sees the position in the queue while the database is locked, also without a stream", async ({

@@ -10,7 +10,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[must_use]
 pub fn http_client() -> Client {
-    http_client_builder().build().expect("a client without TLS has no invalid settings")
+    http_client_builder().build().expect("a client without certificates has no invalid settings")
 }
 
 pub fn http_client_builder() -> ClientBuilder {

@@ -1,4 +1,4 @@
-//! Proves to a third party, for example the payment gateway, that a request comes from a merchant. The two share a key, and
+//! Proves to a partner, such as the carrier, that a request comes from a merchant. The two share a key, and
 //! each request is signed with its path:
 //!
 //! ```text
@@ -94,7 +94,7 @@ where
 }
 
 /// Returns the headers that prove who sent a request. A missing one is empty, which no signature fits.
-pub fn signature_headers(headers: &HeaderMap) -> RequestSignature<'_> {
+fn signature_headers(headers: &HeaderMap) -> RequestSignature<'_> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     RequestSignature { timestamp: text(TIMESTAMP_HEADER), nonce: text(NONCE_HEADER), signature: text(SIGNATURE_HEADER) }
 }
@@ -105,11 +105,11 @@ pub fn signature_headers(headers: &HeaderMap) -> RequestSignature<'_> {
 #[allow(dead_code, reason = "it only describes the headers")]
 struct SignatureHeaders {
     /// Unix seconds, at most 300 from the receiver's clock.
-    x_gateway_timestamp: String,
+    x_merchant_timestamp: String,
     /// A new one for each request.
-    x_gateway_nonce: String,
+    x_merchant_nonce: String,
     /// `v1=` and the HMAC-SHA256 of timestamp, nonce and text in hexadecimal digits.
-    x_gateway_signature: String,
+    x_merchant_signature: String,
 }
 
 impl OperationInput for SignedRequest {

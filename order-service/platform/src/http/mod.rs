@@ -34,7 +34,7 @@ pub use callers::{ADMIN_HEADER, AdminUser, SessionUser};
 pub use client::{http_client, http_client_builder};
 pub use document::{ApiInfo, documented};
 pub use idempotency::IdempotencyKey;
-pub use merchants::{MerchantKey, SignedJson, SignedRequest, signature_headers};
+pub use merchants::{MerchantKey, SignedJson, SignedRequest};
 pub use mq_http::Problem;
 pub use replies::{AcceptedResponse, CreatedResponse, Reply};
 pub use request::RequestContext;

@@ -13,33 +13,45 @@ pub struct GatewayFaultPlan {
     pub reject_charges: u32,
     /// Charges that succeed, but get no response in time.
     pub hang_charges: u32,
+    /// Charges of cards that the bank declines.
+    pub decline_charges: u32,
+    /// Charges that collect one minor unit too little.
+    pub short_charges: u32,
+    /// Refunds that stay pending until `POST /pending-refunds`.
+    pub hold_refunds: u32,
     /// Refunds that are rejected with 503.
     pub reject_refunds: u32,
     /// Refunds that succeed, but get no response in time.
     pub hang_refunds: u32,
-    /// Refunds that succeed, but get a 503 and no callback.
+    /// Refunds that succeed, but get a 503.
     pub hide_refunds: u32,
     /// Cancellations that are rejected with 503.
     pub reject_cancellations: u32,
-    /// Callbacks that are never sent. Only the statement has their charges.
-    pub lose_callbacks: u32,
-    /// Callbacks that are sent twice.
-    pub repeat_callbacks: u32,
-    /// Callbacks that the merchant never gets. The gateway gets no response, so it calls again.
-    pub drop_callbacks: u32,
+    /// Webhooks that are never sent. Only the list of events has them.
+    pub lose_webhooks: u32,
+    /// Webhooks that are sent twice.
+    pub repeat_webhooks: u32,
+    /// Webhooks that the merchant never gets. The gateway gets no response, so it calls again.
+    pub drop_webhooks: u32,
+    /// Webhooks that come two seconds late, so that later ones overtake them.
+    pub delay_webhooks: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum GatewayFault {
     RejectCharge,
     HangCharge,
+    DeclineCharge,
+    ShortCharge,
+    HoldRefund,
     RejectRefund,
     HangRefund,
     HideRefund,
     RejectCancellation,
-    LoseCallback,
-    RepeatCallback,
-    DropCallback,
+    LoseWebhook,
+    RepeatWebhook,
+    DropWebhook,
+    DelayWebhook,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -61,13 +73,17 @@ impl FaultInjector {
         let left = match fault {
             GatewayFault::RejectCharge => &mut plan.reject_charges,
             GatewayFault::HangCharge => &mut plan.hang_charges,
+            GatewayFault::DeclineCharge => &mut plan.decline_charges,
+            GatewayFault::ShortCharge => &mut plan.short_charges,
+            GatewayFault::HoldRefund => &mut plan.hold_refunds,
             GatewayFault::RejectRefund => &mut plan.reject_refunds,
             GatewayFault::HangRefund => &mut plan.hang_refunds,
             GatewayFault::HideRefund => &mut plan.hide_refunds,
             GatewayFault::RejectCancellation => &mut plan.reject_cancellations,
-            GatewayFault::LoseCallback => &mut plan.lose_callbacks,
-            GatewayFault::RepeatCallback => &mut plan.repeat_callbacks,
-            GatewayFault::DropCallback => &mut plan.drop_callbacks,
+            GatewayFault::LoseWebhook => &mut plan.lose_webhooks,
+            GatewayFault::RepeatWebhook => &mut plan.repeat_webhooks,
+            GatewayFault::DropWebhook => &mut plan.drop_webhooks,
+            GatewayFault::DelayWebhook => &mut plan.delay_webhooks,
         };
         let hits = *left > 0;
         *left = left.saturating_sub(1);

@@ -1,7 +1,7 @@
-//! The gateway's process: runs its HTTP interface and its callbacks until shutdown.
+//! The gateway's process: runs its API, its page and its webhooks until shutdown. It also has the paths with which an operator
+//! plays the gateway's staff and the banks.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{get, post, put};
@@ -14,48 +14,43 @@ use sea_orm::DatabaseConnection;
 use serde::Deserialize;
 use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
-use shop_platform::gateway::{ChargeReport, ChargeRequest, StatementCursor, StatementPage};
-use shop_platform::http::{
-    self, AdminUser, ApiInfo, JsonBody, MerchantKey, Path, Problem, Query, Reply, SignedJson, SignedRequest,
-};
+use shop_platform::database;
+use shop_platform::http::{self, AdminUser, ApiInfo, JsonBody, Path, Problem, Reply, http_client};
 use shop_platform::signature::Secret;
 use tokio_util::sync::CancellationToken;
 
-use super::callback::CallbackSender;
-use super::charges::{Charge, ChargeError, ChargeStore, ChargeTotals};
-use super::faults::{FaultInjector, GatewayFault, GatewayFaultPlan};
-
-/// Longer than any merchant waits for a response.
-const HANG: Duration = Duration::from_secs(30);
+use super::faults::{FaultInjector, GatewayFaultPlan};
+use super::ledger::{self, Ledger, LedgerError};
+use super::tables::intent;
+use super::tables::refund::RefundStatus;
+use super::webhooks::WebhookSender;
+use super::{api, checkout};
 
 #[derive(Clone, Debug)]
 pub struct GatewaySimulatorOptions {
     pub db: DatabaseConnection,
     pub clock: Clock,
-    /// The key that merchants share with the gateway.
-    pub secret: Secret,
-    /// The token for the totals and the faults.
+    pub api_key: Secret,
+    pub webhook_secret: Secret,
+    /// Where the merchant receives webhooks.
+    pub webhook_url: String,
+    /// Where the browsers of buyers reach the gateway.
+    pub public_url: String,
+    /// The token for the staff's paths and the faults.
     pub admin_token: Option<Secret>,
 }
 
 #[derive(Debug)]
 pub struct GatewaySimulator {
     app: AppState,
-    sender: CallbackSender,
+    sender: WebhookSender,
 }
 
 #[derive(Clone, Debug)]
 pub struct AppState {
-    charges: ChargeStore,
-    merchant_key: MerchantKey,
+    pub(super) ledger: Ledger,
+    pub(super) api_key: Secret,
     access: Arc<AccessControl>,
-    faults: FaultInjector,
-}
-
-impl FromRef<AppState> for MerchantKey {
-    fn from_ref(app: &AppState) -> MerchantKey {
-        app.merchant_key.clone()
-    }
 }
 
 impl FromRef<AppState> for Arc<AccessControl> {
@@ -66,107 +61,81 @@ impl FromRef<AppState> for Arc<AccessControl> {
 
 impl GatewaySimulator {
     pub async fn open(options: GatewaySimulatorOptions) -> anyhow::Result<GatewaySimulator> {
-        let GatewaySimulatorOptions { db, clock, secret, admin_token } = options;
-        let charges = ChargeStore::open(db, clock.clone()).await?;
-        let faults = FaultInjector::default();
-        let sender = CallbackSender::new(charges.clone(), clock.clone(), secret.clone(), faults.clone());
+        let GatewaySimulatorOptions { db, clock, api_key, webhook_secret, webhook_url, public_url, admin_token } =
+            options;
         let access = AccessControl::without_users(clock.clone(), admin_token);
-        let app = AppState { charges, merchant_key: MerchantKey { secret, clock }, access, faults };
-        Ok(GatewaySimulator { app, sender })
+        let ledger = Ledger {
+            db,
+            clock,
+            faults: FaultInjector::default(),
+            public_url: public_url.into(),
+            changed: Arc::default(),
+        };
+        Box::pin(ledger.create_tables()).await?;
+        let sender =
+            WebhookSender { ledger: ledger.clone(), url: webhook_url, secret: webhook_secret, http: http_client() };
+        Ok(GatewaySimulator { app: AppState { ledger, api_key, access }, sender })
     }
 
     pub async fn run(self, listener: Listener, shutdown: CancellationToken) -> anyhow::Result<()> {
         let calling = tokio::spawn(self.sender.run(shutdown.clone()));
-        http::serve(listener, http::api_router(ABOUT, routes(), self.app), shutdown).await;
+        let routes = routes().merge(api::routes()).merge(checkout::routes());
+        http::serve(listener, http::api_router(ABOUT, routes, self.app), shutdown).await;
         Ok(calling.await?)
     }
 }
 
 pub const ABOUT: ApiInfo = ApiInfo {
     title: "Payment gateway",
-    description: "A simulated third party that charges buyers. Merchants sign their requests.",
+    description: "The controls of the simulated payment gateway. Its paths under /v1 are a subset of Stripe's API, which Stripe documents.",
 };
 
 pub fn routes() -> ApiRouter<AppState> {
     ApiRouter::new()
-        .api_route("/charge", post(charge))
-        .api_route("/refund", post(refund))
-        .api_route("/cancel", post(cancel))
-        .api_route("/statement", get(statement))
-        .api_route("/charges", get(totals))
-        .api_route("/charges/{pay_id}", get(read))
-        .api_route("/charges/{pay_id}/refund", post(refund_manually))
+        .api_route("/payments/{id}", get(read))
+        .api_route("/payments/{id}/refund", post(refund))
+        .api_route("/pending-refunds", post(end_pending_refunds))
         .api_route("/faults", put(plan_faults).get(planned_faults))
         .route("/readyz", axum::routing::get(http::alive))
 }
 
+async fn read(State(app): State<AppState>, _: AdminUser, Path(id): Path<String>) -> Reply<intent::Model> {
+    Ok(Json(ledger::find(&app.ledger.db, &id).await?))
+}
+
 #[derive(Deserialize, JsonSchema)]
-struct PaymentReference {
-    pay_id: String,
+#[serde(deny_unknown_fields)]
+struct StaffRefundRequest {
+    /// Default: all that is not refunded yet.
+    amount_minor: Option<i64>,
 }
 
-async fn charge(State(app): State<AppState>, SignedJson(request): SignedJson<ChargeRequest>) -> Reply<Charge> {
-    with_faults(&app.faults, [GatewayFault::RejectCharge, GatewayFault::HangCharge], app.charges.charge(&request)).await
-}
-
-async fn refund(State(app): State<AppState>, SignedJson(refund): SignedJson<PaymentReference>) -> Reply<Charge> {
-    if app.faults.hits(GatewayFault::HideRefund) {
-        app.charges.refund_without_callback(&refund.pay_id).await?;
-        return Err(overloaded());
-    }
-    with_faults(&app.faults, [GatewayFault::RejectRefund, GatewayFault::HangRefund], app.charges.refund(&refund.pay_id))
-        .await
-}
-
-async fn cancel(
+/// The gateway's own staff refunds a charge, for example after a complaint. The merchant learns it by a webhook.
+async fn refund(
     State(app): State<AppState>,
-    SignedJson(payment): SignedJson<PaymentReference>,
-) -> Reply<Option<ChargeReport>> {
-    if app.faults.hits(GatewayFault::RejectCancellation) {
-        return Err(overloaded());
-    }
-    Ok(Json(app.charges.cancel(&payment.pay_id).await?))
+    _: AdminUser,
+    Path(id): Path<String>,
+    JsonBody(request): JsonBody<StaffRefundRequest>,
+) -> Reply<intent::Model> {
+    let tx = database::begin(&app.ledger.db).await?;
+    app.ledger.refund(&tx, &id, request.amount_minor, RefundStatus::Succeeded).await?;
+    app.ledger.commit(tx).await?;
+    Ok(Json(ledger::find(&app.ledger.db, &id).await?))
 }
 
-fn overloaded() -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", "try again later")
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct PendingRefundsRequest {
+    succeed: bool,
 }
 
-/// An injected rejection happens before the money moves, and an injected hang after it.
-async fn with_faults(
-    faults: &FaultInjector,
-    [reject, hang]: [GatewayFault; 2],
-    moving: impl Future<Output = Result<Charge, ChargeError>>,
-) -> Reply<Charge> {
-    if faults.hits(reject) {
-        return Err(overloaded());
-    }
-    let charge = moving.await?;
-    if faults.hits(hang) {
-        tokio::time::sleep(HANG).await;
-    }
-    Ok(Json(charge))
-}
-
-async fn statement(
+/// Lets all pending refunds succeed or fail. Returns their number.
+async fn end_pending_refunds(
     State(app): State<AppState>,
-    Query(after): Query<StatementCursor>,
-    _: SignedRequest,
-) -> Reply<StatementPage> {
-    Ok(Json(app.charges.statement(&after).await?))
-}
-
-async fn totals(State(app): State<AppState>, _: AdminUser) -> Reply<ChargeTotals> {
-    Ok(Json(app.charges.totals().await?))
-}
-
-async fn read(State(app): State<AppState>, _: AdminUser, Path(pay_id): Path<String>) -> Reply<Charge> {
-    Ok(Json(app.charges.for_payment(&pay_id).await?))
-}
-
-/// The gateway's own staff refunds a charge, for example after a complaint. The merchant learns it by the callback.
-async fn refund_manually(State(app): State<AppState>, _: AdminUser, Path(pay_id): Path<String>) -> Reply<Charge> {
-    Ok(Json(app.charges.refund(&pay_id).await?))
+    _: AdminUser,
+    JsonBody(request): JsonBody<PendingRefundsRequest>,
+) -> Reply<u64> {
+    Ok(Json(app.ledger.end_pending_refunds(request.succeed).await?))
 }
 
 async fn plan_faults(
@@ -174,25 +143,22 @@ async fn plan_faults(
     _: AdminUser,
     JsonBody(plan): JsonBody<GatewayFaultPlan>,
 ) -> Reply<GatewayFaultPlan> {
-    app.faults.plan(plan);
+    app.ledger.faults.plan(plan);
     Ok(Json(plan))
 }
 
 /// The faults that have not hit anybody yet.
 async fn planned_faults(State(app): State<AppState>, _: AdminUser) -> Reply<GatewayFaultPlan> {
-    Ok(Json(app.faults.left()))
+    Ok(Json(app.ledger.faults.left()))
 }
 
-impl From<ChargeError> for Problem {
-    fn from(error: ChargeError) -> Problem {
+impl From<LedgerError> for Problem {
+    fn from(error: LedgerError) -> Problem {
         let (status, name) = match error {
-            ChargeError::Database(error) => return error.into(),
-            ChargeError::Amount(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
-            ChargeError::Id(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_id"),
-            ChargeError::CallbackUrl => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_callback_url"),
-            ChargeError::OtherTerms(_) => (StatusCode::CONFLICT, "charged_with_other_terms"),
-            ChargeError::Cancelled(_) => (StatusCode::CONFLICT, "cancelled_payment"),
-            ChargeError::Unknown(_) => (StatusCode::NOT_FOUND, "unknown_payment"),
+            LedgerError::Database(error) => return error.into(),
+            LedgerError::Unknown => (StatusCode::NOT_FOUND, "unknown_payment"),
+            LedgerError::Status(_) | LedgerError::NoReturnUrl => (StatusCode::CONFLICT, "wrong_status"),
+            LedgerError::RefundAmount(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
         };
         Problem::new(status, name, error)
     }

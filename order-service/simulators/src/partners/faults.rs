@@ -26,6 +26,8 @@ pub struct PartnerFaultPlan {
     pub delay_ms: u64,
     /// No request is processed.
     pub down: bool,
+    /// Every request gets status 500.
+    pub internal_error: bool,
     /// The number of the next requests that are rejected with 503.
     pub reject: u32,
     /// The number of the next requests that are processed, but whose responses are lost.
@@ -38,6 +40,7 @@ enum PartnerFaultOutcome {
     ResponseLost,
     Rejected,
     Down,
+    InternalError,
 }
 
 impl PartnerFaultPlan {
@@ -45,6 +48,8 @@ impl PartnerFaultPlan {
     fn decide(&mut self) -> PartnerFaultOutcome {
         if self.down {
             PartnerFaultOutcome::Down
+        } else if self.internal_error {
+            PartnerFaultOutcome::InternalError
         } else if let Some(left) = self.reject.checked_sub(1) {
             self.reject = left;
             PartnerFaultOutcome::Rejected
@@ -87,6 +92,9 @@ impl FaultInjector {
             }
             PartnerFaultOutcome::Rejected => {
                 Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", "try again later"))
+            }
+            PartnerFaultOutcome::InternalError => {
+                Err(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal_error", "the service has a bug"))
             }
             PartnerFaultOutcome::Down => {
                 Err(Problem::new(StatusCode::BAD_GATEWAY, "down", "the service is down; try again later"))

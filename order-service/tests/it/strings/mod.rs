@@ -18,7 +18,7 @@ use shop_simulators::partners::{PartnerSimulator, PartnersOptions};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use self::openapi::{FieldValues, OpenApiOperation, RequestFieldKey, members};
+use self::openapi::{FieldValues, OpenApiOperation, RequestFieldKey};
 use crate::shop::{ADMIN, TestShop, listen};
 use crate::support::{DatabaseEngine, EmptyDatabase};
 
@@ -43,7 +43,7 @@ impl OpenApiOperation<'_> {
         let url = self.url(base, &strings);
         let body = self.body(&strings);
         let target = url.as_str().strip_prefix(base).unwrap();
-        let signed = if self.service == "orders" { body.clone() } else { format!("{target}\n{body}") };
+        let signed = format!("{target}\n{body}");
         let signature = merchant_key().sign(&strings[TIMESTAMP_HEADER], &strings[NONCE_HEADER], signed.as_bytes());
         strings.entry(SIGNATURE_HEADER.to_owned()).or_insert(signature);
         let request = shop.http.request(self.method.clone(), url).header(ADMIN_HEADER, ADMIN).body(body);
@@ -57,17 +57,14 @@ impl OpenApiOperation<'_> {
         let new = Uuid::now_v7().to_string();
         let mut strings = json!({
             "id": if self.path.starts_with("/sales/") { "sale" } else { new.as_str() },
-            "pay_id": new, "order_id": new, "purchase_id": new, "key": new, "idempotency-key": new, NONCE_HEADER: new,
+            "order_id": new, "purchase_id": new, "key": new, "idempotency-key": new, NONCE_HEADER: new,
             TIMESTAMP_HEADER: (Clock::system().now_ms() / 1000).to_string(),
             "user": "ann", "user_id": "ann", "recipient": "ann", "password": "in the open", "order": "parcel",
             "product": "book", "name": "A book", "currency": "CNY", "sale_id": "sale", "channel": "sms", "text": "Hello",
-            "callback_url": "http://127.0.0.1:9/",
+            "method": "pm_card_visa", "return_url": "http://127.0.0.1:9/",
         });
-        if self.path == "/gateway/callback" {
-            let charge = json!(shop.order_to_pay("ann").await);
-            members(&charge)
-                .filter(|(_, value)| value.is_string())
-                .for_each(|(name, value)| strings[name] = value.clone());
+        if self.path == "/orders/{id}/pay" {
+            strings["id"] = json!(shop.place("ann", &new).await.row.id);
         }
         serde_json::from_value(strings).unwrap()
     }
@@ -79,7 +76,7 @@ impl OpenApiOperation<'_> {
         // HTTP has no header with NUL.
         for payload in payloads().into_iter().filter(|payload| location != "header" || !payload.contains('\0')) {
             let mut strings = self.valid_strings(shop).await;
-            let payload = if name == "callback_url" { format!("{}{payload}", strings[name]) } else { payload };
+            let payload = if name == "return_url" { format!("{}{payload}", strings[name]) } else { payload };
             strings.insert(name.to_owned(), payload.clone());
             let response = self.request(shop, base, strings).send().await.unwrap();
             responses.insert(classify(response, name, &payload).await.unwrap_or_else(|fault| format!("FAULT {fault}")));
@@ -141,7 +138,7 @@ async fn start_others(
 
 /// Makes an order, a charge, a packet and a sale, which an injected condition would find.
 async fn add_rows(shop: &TestShop) {
-    assert_eq!(shop.callback(&shop.order_to_pay("ann").await).await, (200, "paid".into()));
+    assert_eq!(shop.webhook(&shop.order_to_pay("ann").await).await, (200, "paid".into()));
     let sale = json!({ "id": "sale", "product": "book", "unit_price_minor": 1, "units": 1 });
     shop.post("ann", "sales", &sale).await.error_for_status().unwrap();
     eventually("the packet exists", async || shop.packets().await == 1).await;

@@ -102,7 +102,7 @@ impl<'d> OpenApiOperation<'d> {
     }
 }
 
-pub(super) fn members(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
+fn members(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let members = object.as_object().into_iter().flatten();
     members.map(|(name, value)| (name.as_str(), value)).collect::<BTreeMap<_, _>>().into_iter()
 }

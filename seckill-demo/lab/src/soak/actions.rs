@@ -2,13 +2,19 @@
 
 use fastrand::Rng;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::client::ShopClient;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum BuyerAction {
     Pay,
+    /// Declines on the gateway's page, and then pays there.
+    PayOnPage,
+    /// The gateway's staff refund a part, and then the buyer wants the rest.
+    RefundInParts,
+    /// The gateway's staff refund a part, and the order stays paid.
+    Complain,
     /// Opens a share of the order's red packet.
     Share,
     Refund,
@@ -20,7 +26,10 @@ pub(super) enum BuyerAction {
 }
 
 /// Each action, repeated by its weight.
-const ACTIONS: [BuyerAction; 10] = [
+const ACTIONS: [BuyerAction; 13] = [
+    BuyerAction::PayOnPage,
+    BuyerAction::RefundInParts,
+    BuyerAction::Complain,
     BuyerAction::Pay,
     BuyerAction::Pay,
     BuyerAction::Share,
@@ -41,21 +50,30 @@ impl BuyerAction {
     pub(super) async fn perform(self, buyer: &ShopClient, order: &str) {
         let (orders, packets) = (buyer.at.orders, buyer.at.red_packets);
         let path = format!("/orders/{order}");
-        let [pay, cancel, refund] = ["pay", "cancel", "refund"].map(|step| format!("{path}/{step}"));
+        let [cancel, refund] = ["cancel", "refund"].map(|step| format!("{path}/{step}"));
         match self {
-            Self::Pay => drop(buyer.post(orders, &pay).await),
+            Self::Pay => drop(buyer.pay(order).await),
             Self::Cancel => drop(buyer.post(orders, &cancel).await),
-            Self::PayAndCancel => drop(tokio::join!(buyer.post(orders, &pay), buyer.post(orders, &cancel))),
+            Self::PayAndCancel => drop(tokio::join!(buyer.decide_on_page(order, true), buyer.post(orders, &cancel))),
             Self::Abandon => {}
             Self::Share => {
-                buyer.post(orders, &pay).await;
+                buyer.pay(order).await;
                 let packet = buyer.get(packets, &format!("/packets/{order}?wait=4")).await;
                 if let Some(id) = packet.as_ref().and_then(|packet| packet["id"].as_str()) {
                     buyer.post(packets, &format!("/packets/{id}/open")).await;
                 }
             }
-            Self::Refund => {
-                buyer.post(orders, &pay).await;
+            Self::PayOnPage => {
+                buyer.decide_on_page(order, false).await;
+                buyer.decide_on_page(order, true).await;
+            }
+            Self::Complain => pay_and_refund_a_part(buyer, order).await,
+            Self::Refund | Self::RefundInParts => {
+                if matches!(self, Self::Refund) {
+                    buyer.pay(order).await;
+                } else {
+                    pay_and_refund_a_part(buyer, order).await;
+                }
                 buyer.get(orders, &format!("{path}?wait=4")).await;
                 // Once the parcel is sent, only an operator can return the money.
                 if buyer.post(orders, &refund).await.is_none() {
@@ -63,5 +81,12 @@ impl BuyerAction {
                 }
             }
         }
+    }
+}
+
+async fn pay_and_refund_a_part(buyer: &ShopClient, order: &str) {
+    if let Some(payment) = buyer.pay(order).await {
+        let path = format!("/payments/{payment}/refund");
+        buyer.operate(Method::POST, buyer.at.gateway, &path, &json!({"amount_minor": 10})).await;
     }
 }

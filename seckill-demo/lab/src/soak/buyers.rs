@@ -64,16 +64,16 @@ impl Buyer {
         let terms = json!({"name": product, "price_minor": 99_900, "total_units": 1});
         self.client.operate(Method::PUT, orders, &format!("/products/{product}"), &terms).await;
         let first = self.place(&product, 1).await?;
-        let payment = self.client.post(orders, &format!("/orders/{first}/pay")).await?;
+        let payment = self.client.pay(&first).await?;
         self.client.wait_for_state(&first, "shipped").await?;
-        let refund = format!("/charges/{}/refund", payment["pay_id"].as_str()?);
-        self.client.operate(Method::POST, gateway, &refund, &Value::Null).await;
+        let refund = format!("/payments/{payment}/refund");
+        self.client.operate(Method::POST, gateway, &refund, &json!({})).await;
         self.client.wait_for_state(&first, "refunded").await?;
         if self.rng.bool() {
             self.client.operate(Method::POST, orders, &format!("/orders/{first}/return"), &Value::Null).await;
         }
         let second = self.place(&product, 1).await?;
-        self.client.post(orders, &format!("/orders/{second}/pay")).await.map(drop)
+        self.client.pay(&second).await.map(drop)
     }
 
     /// Returns the id of the order.

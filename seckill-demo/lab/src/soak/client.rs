@@ -9,8 +9,9 @@ use flash_sale::purchases::PurchaseResponse;
 use reqwest::{Client, Method, RequestBuilder};
 use seckill_demo::stack::api_client;
 use seckill_demo::stack::programs::{ADMIN_TOKEN, StackAddresses};
-use serde_json::Value;
+use serde_json::{Value, json};
 use shop_platform::http::{ADMIN_HEADER, Problem};
+use shop_simulators::gateway::{ALIPAY, CARD};
 use tokio::time::{sleep, timeout};
 
 /// A service that was killed during a request never responds.
@@ -54,13 +55,35 @@ impl ShopClient {
         .await
     }
 
+    /// Pays by card, and tries again if the bank declines. Returns the gateway's id of the payment.
+    pub(super) async fn pay(&self, order: &str) -> Option<String> {
+        self.start_payment(order, CARD).await
+    }
+
+    /// Starts a payment that needs the buyer, and approves or declines it on the gateway's page.
+    pub(super) async fn decide_on_page(&self, order: &str, pays: bool) {
+        if let Some(payment) = self.start_payment(order, ALIPAY).await {
+            let _ = timeout(RESPONSE_TIMEOUT, api_client::decide_at_gateway(self.at.gateway, &payment, pays)).await;
+        }
+    }
+
+    async fn start_payment(&self, order: &str, method: &str) -> Option<String> {
+        let request = json!({"method": method, "return_url": format!("http://{}/", self.at.proxy)});
+        loop {
+            match self.request(Method::POST, self.at.orders, &format!("/orders/{order}/pay"), None, &request).await {
+                Err(problem) if problem.name() == "payment_declined" => {}
+                response => return Some(response.ok()?["gateway_id"].as_str()?.to_owned()),
+            }
+        }
+    }
+
     /// Sends a request as an operator, and ignores a rejection.
     pub(super) async fn operate(&self, method: Method, at: SocketAddr, path: &str, body: &Value) {
         let request = || self.http.request(method.clone(), format!("http://{at}{path}")).json(body);
         let _ = retry_until_response(|| try_send(request().header(ADMIN_HEADER, ADMIN_TOKEN))).await;
     }
 
-    /// Returns `None` if the order does not reach the state soon, for example because a callback was lost.
+    /// Returns `None` if the order does not reach the state soon, for example because a webhook was lost.
     pub(super) async fn wait_for_state(&self, order: &str, state: &str) -> Option<()> {
         let polling = async {
             while self.get(self.at.orders, &format!("/orders/{order}")).await?["state"] != state {

@@ -11,6 +11,7 @@ use reqwest::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use seckill_demo::stack::programs::ADMIN_TOKEN;
 use seckill_demo::stack::storage::flush_redis;
+use serde_json::json;
 use shop_platform::http::{ADMIN_HEADER, http_client};
 use shop_simulators::gateway::GatewayFaultPlan;
 use tokio_util::sync::CancellationToken;
@@ -44,14 +45,18 @@ pub(super) async fn kill(
             reject_refunds: some(),
             reject_cancellations: some(),
             hang_refunds: some().min(1),
-            // The shop repeats a successful refund only if it misses both the response and the callback.
             hide_refunds: 1,
-            lose_callbacks: some(),
-            repeat_callbacks: some(),
-            drop_callbacks: some(),
+            hold_refunds: some(),
+            decline_charges: some(),
+            short_charges: some().min(1),
+            delay_webhooks: some(),
+            lose_webhooks: some(),
+            repeat_webhooks: some(),
+            drop_webhooks: some(),
             ..GatewayFaultPlan::default()
         };
         let _ = set_gateway_faults(&http, gateway, &faults).await;
+        let _ = end_pending_refunds(&http, gateway, rng.bool()).await;
         let victim = rng.usize(..kills.len());
         let (part, times) = &mut kills[victim];
         let is_hit = if part == FLUSH { flush_redis(redis_url).await.is_ok() } else { kill_part(data, part)? };
@@ -69,6 +74,18 @@ pub(super) async fn set_gateway_faults(
 ) -> reqwest::Result<()> {
     let request = http.put(format!("http://{gateway}/faults")).header(ADMIN_HEADER, ADMIN_TOKEN);
     request.timeout(Duration::from_secs(1)).json(faults).send().await?.error_for_status().map(drop)
+}
+
+/// Lets the pending refunds succeed or fail.
+pub(super) async fn end_pending_refunds(http: &Client, gateway: SocketAddr, succeed: bool) -> reqwest::Result<()> {
+    let request = http.post(format!("http://{gateway}/pending-refunds")).header(ADMIN_HEADER, ADMIN_TOKEN);
+    request
+        .timeout(Duration::from_secs(1))
+        .json(&json!({"succeed": succeed}))
+        .send()
+        .await?
+        .error_for_status()
+        .map(drop)
 }
 
 /// The names of all running parts, from the files in which a stack notes their process ids.

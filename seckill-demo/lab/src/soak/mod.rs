@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use self::checker::InvariantResult;
 use self::snapshot::ShopSnapshot;
 
-/// The time to pay is short, so that an order's close timer finds most lost callbacks before a reconciliation does.
+/// The time to pay is short, so that an order's close timer finds most lost webhooks before a reconciliation does.
 const SECONDS_TO_PAY: u32 = 10;
 
 #[derive(Clone, Debug)]
@@ -80,7 +80,7 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
             stop_load.run_until_cancelled(tokio::time::sleep(time)).await;
             stop_load.cancel();
         };
-        let ((), receipts, (), kills) = tokio::join!(
+        let ((), receipts, admitted, kills) = tokio::join!(
             timer,
             buyers::buy(at, seed, &stop_load),
             flash_sales::sell(at, seed, &stop_load),
@@ -92,7 +92,7 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
             ShopSnapshot::read(&databases, Vec::new()).await.is_ok().then_some(databases)
         };
         let databases = until("the tables of all services", open).await?;
-        let (settled_in, results) = quiescence::settle(at, &databases, receipts, settle_timeout).await?;
+        let (settled_in, results) = quiescence::settle(at, &databases, receipts, admitted, settle_timeout).await?;
         anyhow::Ok(SoakReport { kills: kills?, settled_in, results })
     };
     let report = tokio::select! {

@@ -1,10 +1,12 @@
-//! Waits until the shop has settled after a soak. Meanwhile buyers come for what its flash sales have left.
+//! Waits until the shop has settled after a soak. Meanwhile buyers come for what its flash sales have left, and an operator
+//! retries the refunds that have failed.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use mq_admin::Admin;
 use mq_client::ClientOptions;
+use order_service::orders::tables::PaymentState;
 use seckill_demo::stack::programs::{ADMIN_TOKEN, StackAddresses};
 use seckill_demo::stack::storage::ShopDatabases;
 use shop_platform::http::{ADMIN_HEADER, http_client};
@@ -12,8 +14,8 @@ use shop_simulators::gateway::GatewayFaultPlan;
 
 use super::checker::{InvariantResult, check};
 use super::flash_sales;
-use super::kills::set_gateway_faults;
-use super::snapshot::{AcknowledgedOrder, ShopSnapshot};
+use super::kills::{end_pending_refunds, set_gateway_faults};
+use super::snapshot::{AcknowledgedOrder, AdmittedPurchase, ShopSnapshot};
 
 /// The broker's own groups begin like this. They keep what they have consumed until it is old.
 const SYSTEM_GROUP_PREFIX: &str = "CID_RMQ_SYS_";
@@ -25,25 +27,32 @@ pub(super) async fn settle(
     at: StackAddresses,
     databases: &ShopDatabases,
     receipts: Vec<AcknowledgedOrder>,
+    admitted: Vec<AdmittedPurchase>,
     limit: Duration,
 ) -> Result<(Duration, Vec<InvariantResult>)> {
     let started = Instant::now();
     let http = http_client();
     let admin = Admin::new(ClientOptions::new(at.name_server.to_string()))?;
+    let operate =
+        |path: &str| http.post(format!("http://{}/{path}", at.orders)).header(ADMIN_HEADER, ADMIN_TOKEN).send();
     loop {
         // Services that were killed at last may still be starting, so each of these may fail and is tried again.
         let _ = set_gateway_faults(&http, at.gateway, &GatewayFaultPlan::default()).await;
-        let reconciled = http.post(format!("http://{}/reconciliation", at.orders)).header(ADMIN_HEADER, ADMIN_TOKEN);
-        let _ = reconciled.send().await;
+        let _ = end_pending_refunds(&http, at.gateway, true).await;
+        let _ = operate("reconciliation").await;
         // The messages are counted first. Their effects are in the tables that are read then.
         let consumed = consumed(&admin).await;
         let mut snapshot = ShopSnapshot::read(databases, receipts.clone()).await?;
+        snapshot.admitted.clone_from(&admitted);
         snapshot.gates = flash_sales::gates(at, &snapshot.sales).await;
         let mut results = check(&snapshot);
         results.push(consumed);
         let is_settled = results.iter().all(InvariantResult::holds);
         if is_settled || started.elapsed() > limit {
             return Ok((started.elapsed(), results));
+        }
+        for payment in snapshot.payments.iter().filter(|payment| payment.state == PaymentState::RefundFailed) {
+            let _ = operate(&format!("orders/{}/retry-refund", payment.order_id)).await;
         }
         flash_sales::sell_out(at, &snapshot.sales).await;
         tokio::time::sleep(POLL_INTERVAL).await;

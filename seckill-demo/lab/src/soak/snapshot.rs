@@ -9,7 +9,7 @@ use order_service::red_packets::{packets, wallet};
 use seckill_demo::stack::storage::{ShopDatabases, all_rows};
 use shop_analytics::tables::order as analytics_order;
 use shop_platform::sales::sale;
-use shop_simulators::gateway::Charge;
+use shop_simulators::gateway::tables::intent;
 use shop_simulators::partners::{Parcel, TextMessage};
 
 /// An acknowledgement that a buyer got: this order was placed with this key.
@@ -20,17 +20,25 @@ pub struct AcknowledgedOrder {
     pub order_id: String,
 }
 
+/// A purchase for which a buyer was told that a unit is reserved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdmittedPurchase {
+    pub purchase_id: String,
+    pub sale_id: String,
+}
+
 /// Every row that matters, from every service.
 #[derive(Clone, Debug, Default)]
 pub struct ShopSnapshot {
     pub receipts: Vec<AcknowledgedOrder>,
+    pub admitted: Vec<AdmittedPurchase>,
     pub orders: Vec<order::Model>,
     pub items: Vec<order_item::Model>,
     pub products: Vec<product::Model>,
     pub keys: Vec<idempotency_key::Model>,
     pub payments: Vec<payment::Model>,
     pub coupons: Vec<coupon::Model>,
-    pub charges: Vec<Charge>,
+    pub charges: Vec<intent::Model>,
     pub packets: Vec<packets::Model>,
     /// The shares of red packets that somebody opened.
     pub wallets: Vec<wallet::Model>,
@@ -56,11 +64,12 @@ impl ShopSnapshot {
         let (wallets, packets) = (all_rows(&databases.red_packets).await?, all_rows(&databases.red_packets).await?);
         let points = all_rows(&databases.points).await?;
         let shipments = all_rows(&databases.logistics).await?;
-        let mut charges: Vec<Charge> = all_rows(&databases.gateway).await?;
-        charges.retain(|charge| !charge.is_cancelled);
+        let mut charges: Vec<intent::Model> = all_rows(&databases.gateway).await?;
+        charges.retain(|charge| charge.charged_ms.is_some());
         let orders = &databases.orders;
         Ok(Self {
             receipts,
+            admitted: Vec::new(),
             orders: all_rows(orders).await?,
             items: all_rows(orders).await?,
             products: all_rows(orders).await?,

@@ -3,7 +3,6 @@
 
 pub mod limits;
 pub mod proofs;
-pub mod sold_out;
 pub mod tickets;
 
 use std::net::IpAddr;
@@ -15,8 +14,8 @@ use std::time::Duration;
 pub struct AdmissionOptions {
     /// The maximum number of hashes that a buyer has to compute for one ticket. With 0, tickets need no proof.
     pub proof_difficulty: u32,
-    /// How long this service, and nginx in front of it, may cache that a sale is sold out.
-    pub sold_out_ttl: Duration,
+    /// How long nginx may cache the state of a sale, and that it is sold out.
+    pub cache_ttl: Duration,
     /// The limits of requests per second.
     pub per_user: NonZeroU32,
     pub per_address: NonZeroU32,

@@ -1,8 +1,15 @@
 //! The course of a sale: operators plan, open, stop and enlarge it, and Redis loses its gate meanwhile.
 
 use flash_sale::gate::GatePhase;
+use mq_admin::Admin;
+use mq_client::ClientOptions;
+use order_service::orders::catalogue::Catalogue;
+use sea_orm::ConnectionTrait;
+use seckill_demo::stack::storage::flush_redis;
+use seckill_demo::stack::topics;
 use serde_json::{Value, json};
 use shop_platform::clock::Clock;
+use shop_platform::sales::PURCHASES_GROUP;
 
 use crate::shop::{CLOSE_LATE, TestSaleShop, problem, status_and_body};
 
@@ -84,6 +91,51 @@ async fn sale_follows_operator_actions() {
     assert_eq!(shop.top_up("tuesday", 1).await.1["left"], 7, "buyers get them at once");
     shop.close_unpaid().await;
     shop.settles_at(0, 0, 9).await;
+}
+
+/// Ends a sale of 50 units while 40 winners wait in the queue, and checks that no other order can take their units.
+async fn winners_keep_their_units(end_sale: impl AsyncFnOnce(&TestSaleShop)) {
+    let shop = TestSaleShop::open(CLOSE_LATE).await;
+    let admin = Admin::new(ClientOptions::new(shop.cluster.name_servers())).unwrap();
+    topics::init_order_rate(&shop.cluster.name_servers(), 1).await.unwrap();
+    shop.sell(50).await;
+    for buyer in 0..40 {
+        shop.buy(&format!("u{buyer}")).await.unwrap();
+    }
+    end_sale(&shop).await;
+    let set_aside = async || Catalogue::new(shop.orders_db.clone()).get("phone").await.unwrap().ordered_units;
+    let orders = shop.stock().await.1.orders;
+    // That takes longer than the interval at which the order service looks for sales to release.
+    shop.until("seven more purchases have become orders", async || {
+        assert!(set_aside().await >= 40, "the winners have lost their units");
+        shop.stock().await.1.orders >= (orders + 7).min(40)
+    })
+    .await;
+    Box::pin(admin.clear_group_rate(PURCHASES_GROUP)).await.unwrap();
+    shop.settles_at(0, 40, 10).await;
+    shop.until("the product has the rest back", async || set_aside().await == 40).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn winners_in_the_queue_keep_their_units_when_the_sale_ends() {
+    Box::pin(winners_keep_their_units(async |shop| {
+        shop.orders_db.execute_unprepared(&format!("UPDATE sales SET ends_ms = {}", now_ms())).await.unwrap();
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn winners_in_the_queue_keep_their_units_when_the_sale_is_stopped() {
+    Box::pin(winners_keep_their_units(async |shop| assert_eq!(shop.act("stop").await.1["phase"], "closed"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn winners_in_the_queue_keep_their_units_when_redis_loses_the_stopped_sale() {
+    Box::pin(winners_keep_their_units(async |shop| {
+        shop.act("stop").await;
+        flush_redis(&shop.redis.url()).await.unwrap();
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use flash_sale::buyer::Buyer;
-use reqwest::Response;
+use reqwest::{Method, Response};
 use seckill_demo::stack::ports::PortAllocator;
 use seckill_demo::stack::process::{LogSink, Process};
 use seckill_demo::stack::programs::{ProcessSpecFactory, StackAddresses};
 use seckill_demo::stack::ready::ReadinessProbe;
 use seckill_demo::stack::topics;
 use serde_json::{Value, json};
-use shop_platform::http::Problem;
 use tempfile::TempDir;
 
 use crate::shop::{CLOSE_LATE, ShopOptions, TestSaleShop, outcome, session};
@@ -70,28 +69,57 @@ impl EventStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nginx_caches_only_sold_out_responses() {
-    let shop =
-        TestSaleShop::with(ShopOptions { sold_out_ttl: Duration::from_secs(3600), ..ShopOptions::default() }).await;
+async fn nginx_caches_only_the_state_of_a_sale_and_that_it_is_sold_out() {
+    let shop = TestSaleShop::with(ShopOptions { cache_ttl: Duration::from_secs(3600), ..ShopOptions::default() }).await;
     let proxy = NginxProxy::open(&shop).await;
     let rejected = |name: &str| Err(name.to_owned());
     assert_eq!(proxy.buy(&shop, "ann").await, rejected("closed"));
-    shop.sell(1).await;
+    shop.sell(2).await;
     proxy.buy(&shop, "ann").await.unwrap();
     assert_eq!(proxy.buy(&shop, "ann").await, rejected("limited"));
     let late = proxy.buyer(&shop, "cat").ticket().await.unwrap();
-    assert_eq!(proxy.buy(&shop, "bob").await, rejected("sold_out"));
-    // nginx decodes this path to one of sale s2.
-    let forged = format!("{}/sales/s1/purchases/x%2F..%2F..%2F..%2Fs2%2Fpurchases%2Fy", proxy.url);
-    let elsewhere = format!("{}/sales/s2/purchases/y", proxy.url);
-    for url in [forged, elsewhere] {
-        let response = shop.http.post(&url).bearer_auth(session("bob")).json(&json!({})).send().await.unwrap();
-        assert_ne!(response.json::<Problem>().await.unwrap().name(), "sold_out", "{url}");
+    proxy.buy(&shop, "bob").await.unwrap();
+    let send = async |method, path: &str| {
+        let request = shop.http.request(method, format!("{}/{path}", proxy.url));
+        request.bearer_auth(session("cat")).json(&json!({})).send().await.unwrap().status().as_u16()
+    };
+    let cached = [
+        (Method::GET, "sales", 200),
+        (Method::GET, "sales/s1", 200),
+        (Method::GET, "sales/s1/challenge", 409),
+        (Method::POST, "sales/s1/tickets", 409),
+    ];
+    for (method, path, status) in cached.clone() {
+        assert_eq!(send(method, path).await, status, "{path}");
+    }
+    // nginx decodes the first path to one of sale s2.
+    for path in ["sales/s1/x%2F..%2F..%2Fs2/challenge", "sales/s2/challenge"] {
+        assert_eq!(send(Method::GET, path).await, 200, "{path}");
     }
     shop.stop.cancel();
     while shop.http.get(&shop.url).send().await.is_ok() {}
-    assert_eq!(outcome(proxy.buyer(&shop, "cat").purchase(&late.ticket, 1).await), rejected("sold_out"));
-    assert_eq!(proxy.buy(&shop, "cat").await, rejected("unavailable"), "nginx repeats nothing else");
+    for (method, path, status) in cached {
+        assert_eq!(send(method, path).await, status, "{path} without the service");
+    }
+    for (method, path) in [(Method::GET, "sales/s2/challenge"), (Method::POST, "sales")] {
+        assert_eq!(send(method, path).await, 503, "{path}");
+    }
+    assert_eq!(outcome(proxy.buyer(&shop, "cat").purchase(&late.ticket, 1).await), rejected("unavailable"));
+    proxy.nginx.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn winner_who_repeats_her_request_after_a_loser_is_accepted() {
+    let shop = TestSaleShop::with(ShopOptions { cache_ttl: Duration::from_secs(3600), ..ShopOptions::default() }).await;
+    let proxy = NginxProxy::open(&shop).await;
+    shop.sell(1).await;
+    let [winner, loser] = ["ann", "bob"].map(|user| proxy.buyer(&shop, user));
+    let [first, second] = [winner.ticket().await.unwrap(), loser.ticket().await.unwrap()];
+    for _ in 0..2 {
+        assert_eq!(outcome(winner.purchase(&first.ticket, 1).await), Ok(first.purchase_id.clone()));
+        assert_eq!(outcome(loser.purchase(&second.ticket, 1).await), Err("sold_out".to_owned()));
+        assert_eq!(outcome(loser.buy().await), Err("sold_out".to_owned()));
+    }
     proxy.nginx.stop().await.unwrap();
 }
 

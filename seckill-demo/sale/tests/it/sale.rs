@@ -85,6 +85,37 @@ async fn a_buyer_whose_process_died_is_settled_by_the_checkback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn reservation_becomes_an_order_after_redis_was_cut_off_for_more_than_fifteen_checks() {
+    let shop = TestSaleShop::open(CLOSE_LATE).await;
+    shop.sell(5).await;
+    let gate = RedisStockGate::connect(&shop.redis.url()).unwrap();
+    let builder = TxnProducer::builder(shop.cluster.name_servers()).group(GROUP).topics([events::SALE_PURCHASE]);
+    let dying = builder.checker(|_| async { Verdict::Unknown }).build().await.unwrap();
+    let epoch = gate.peek("s1", "ann", 1).await.unwrap().unwrap();
+    let purchase =
+        Purchase { purchase_id: "p".into(), sale_id: "s1".into(), user_id: "ann".into(), quantity: 1, epoch };
+    let pending = dying.begin_with(events::message(events::SALE_PURCHASE, "p", &purchase)).await.unwrap();
+    gate.reserve(&purchase).await.unwrap().unwrap();
+    let mut redis = redis::Client::open(shop.redis.url()).unwrap().get_multiplexed_async_connection().await.unwrap();
+    let mut allow_scripts = async |rule: &str| {
+        redis::cmd("ACL").arg(["SETUSER", "default", rule].as_slice()).exec_async(&mut redis).await.unwrap();
+    };
+    allow_scripts("-@scripting").await;
+    pending.leave_to_checkback();
+    dying.shutdown().await;
+    drop(dying);
+
+    shop.until("the broker has asked twenty times", async || {
+        let metrics = shop.get("op", "metrics").await.text().await.unwrap();
+        let checks = metrics.lines().filter(|line| line.starts_with("txn_check"));
+        checks.filter_map(|line| line.rsplit(' ').next()?.parse::<u32>().ok()).any(|count| count >= 20)
+    })
+    .await;
+    allow_scripts("+@scripting").await;
+    shop.until("ann has her order", async || shop.progress("ann", "p").await.1["state"] == "ordered").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_queue_nothing_is_reserved() {
     let mut shop = TestSaleShop::open(CLOSE_SOON).await;
     shop.sell(5).await;

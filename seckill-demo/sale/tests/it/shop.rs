@@ -25,6 +25,7 @@ use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::events;
+use shop_platform::gateway::GatewayOptions;
 use shop_platform::http::{ADMIN_HEADER, http_client};
 use shop_platform::publisher::PublisherOptions;
 use shop_platform::sales::SaleStats;
@@ -44,7 +45,7 @@ pub(crate) const CLOSE_LATE: Duration = Duration::from_secs(7_200);
 pub(crate) struct ShopOptions {
     /// The delay after which unpaid orders are closed.
     pub(crate) close_after: Duration,
-    pub(crate) sold_out_ttl: Duration,
+    pub(crate) cache_ttl: Duration,
     /// The limits of requests per second, of a user and of an address.
     pub(crate) requests: u32,
     /// A Redis of the test, which the sale uses instead of the shop's own.
@@ -53,19 +54,14 @@ pub(crate) struct ShopOptions {
 
 impl Default for ShopOptions {
     fn default() -> ShopOptions {
-        ShopOptions {
-            close_after: CLOSE_LATE,
-            sold_out_ttl: Duration::from_secs(1),
-            requests: 1_000_000,
-            redis_url: None,
-        }
+        ShopOptions { close_after: CLOSE_LATE, cache_ttl: Duration::from_secs(1), requests: 1_000_000, redis_url: None }
     }
 }
 
 pub(crate) struct TestSaleShop {
     pub(crate) cluster: Cluster,
     pub(crate) redis: RedisServer,
-    orders_db: DatabaseConnection,
+    pub(crate) orders_db: DatabaseConnection,
     pub(crate) http: Client,
     pub(crate) url: String,
     /// How far the sale's clock is ahead.
@@ -83,7 +79,7 @@ impl TestSaleShop {
     }
 
     pub(crate) async fn with(settings: ShopOptions) -> TestSaleShop {
-        let ShopOptions { close_after, sold_out_ttl, requests, redis_url } = settings;
+        let ShopOptions { close_after, cache_ttl, requests, redis_url } = settings;
         let requests = NonZeroU32::new(requests).unwrap();
         // A checkback rolls back a purchase that has no reservation yet, so it must not come while a busy machine makes one.
         let configuration = FAST.replace("TimeOut=200", "TimeOut=10000").replace("=200", "=1000");
@@ -106,17 +102,18 @@ impl TestSaleShop {
             max_retries: 3600,
         };
         let options = OrderServiceOptions {
-            gateway_url: "http://127.0.0.1:9".into(),
-            gateway_secret: Secret::new("unused"),
-            callback_url: "http://127.0.0.1:9".into(),
+            gateway: GatewayOptions {
+                url: "http://127.0.0.1:9".into(),
+                api_key: Secret::new("unused"),
+                webhook_secret: Secret::new("unused"),
+            },
             preset_users: Vec::new(),
             close_after,
         };
         let orders_db = context.db.clone();
         let catalogue = Catalogue::new(orders_db.clone());
         let orders = Box::pin(service::open(context, options)).await.unwrap();
-        let phone =
-            NewProduct { name: "A phone".into(), price_minor: 99_900, currency: "CNY".into(), total_units: 1_000_000 };
+        let phone = NewProduct { name: "A phone".into(), price_minor: 99_900, currency: None, total_units: 1_000_000 };
         catalogue.put("phone", phone).await.unwrap();
         tokio::spawn(orders.run(listener.into(), shutdown.clone()));
         let (listener, url) = listen().await;
@@ -130,7 +127,7 @@ impl TestSaleShop {
             admin_token: Secret::new(ADMIN),
             admission: AdmissionOptions {
                 proof_difficulty: 1,
-                sold_out_ttl,
+                cache_ttl,
                 per_user: requests,
                 per_address: requests,
                 proxies: vec![Ipv4Addr::LOCALHOST.into()],

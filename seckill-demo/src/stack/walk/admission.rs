@@ -25,10 +25,9 @@ pub(super) async fn proof_of_work(shop: ShopDriver) -> Result<String> {
 
 pub(super) async fn nginx_cache(shop: ShopDriver) -> Result<String> {
     let sale = SaleDriver::open(&shop, "late", 1).await?;
-    let ticket = sale.buyer("latecomer")?.ticket().await?.ticket;
     sale.buy("early-bird").await?.context("the first buyer was rejected")?;
     let http = http_client();
-    let url = format!("http://{}/sales/{}/purchases/{ticket}", shop.at.proxy, sale.id);
+    let url = format!("http://{}/sales/{}/tickets", shop.at.proxy, sale.id);
     let from_cache = || async {
         let response =
             http.post(&url).bearer_auth(api_client::session("latecomer")).json(&json!({})).send().await.ok()?;

@@ -12,7 +12,7 @@ use crate::stack::shell_commands::ExampleCommandContext;
 pub(super) async fn run(shop: ShopDriver, commands: ExampleCommandContext) -> Result<String> {
     for (lines, wanted) in [
         (commands.flash_sale(), [r#""state":"ordered""#, r#""orders":1"#]),
-        (commands.payment(), [r#""pay_id":"#, "nothing is missing"]),
+        (commands.payment(), [r#""gateway_id":"#, "nothing is missing"]),
     ] {
         let seen = paste(&lines).await?;
         if let Some(missing) = wanted.iter().find(|wanted| !seen.contains(**wanted)) {

@@ -103,6 +103,7 @@ pub async fn over_http(at: StackAddresses, buyers: usize) -> Result<Vec<Workflow
         walk("flash sale: wait in the queue", flash_sale::queue_position(shop.clone())),
         walk("order, pay, get the parcel, confirm it", after_payment::delivery(shop.clone())),
         walk("cancel an order", orders::cancellation(shop.clone())),
+        walk("pay on the gateway's page after a declined card", orders::decline_and_redirect(shop.clone())),
         walk("pay and cancel at the same time", orders::pay_cancel_race(shop.clone())),
         walk("let a coupon cover everything", orders::full_coupon(shop.clone())),
         walk("get a refund from a gateway that fails", refunds::gateway_failures(shop.clone())),

@@ -1,7 +1,7 @@
-//! Refunds by a gateway that repeats itself, does not respond, loses its callback, and rejects.
+//! Refunds by a gateway that repeats itself, does not respond, loses its webhook, and rejects.
 
 use anyhow::{Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use shop_simulators::gateway::GatewayFaultPlan;
 
 use super::shop::{ShopDriver, number};
@@ -14,24 +14,24 @@ pub(super) async fn gateway_failures(shop: ShopDriver) -> Result<String> {
     }
     let none = GatewayFaultPlan::default();
     let plans = [
-        GatewayFaultPlan { hang_refunds: 1, repeat_callbacks: 1, ..none },
-        GatewayFaultPlan { hang_refunds: 1, lose_callbacks: 1, ..none },
+        GatewayFaultPlan { hang_refunds: 1, repeat_webhooks: 1, ..none },
+        GatewayFaultPlan { hang_refunds: 1, lose_webhooks: 1, ..none },
         GatewayFaultPlan { reject_refunds: 1, ..none },
     ];
     let mut waited_ms = Vec::new();
     for ((order, payment), plan) in bought.iter().zip(plans) {
         let path = format!("/orders/{order}/return");
         shop.with_faults(plan, operator.post(shop.at.orders, &path, &Value::Null)).await?;
-        if plan.lose_callbacks > 0 {
+        if plan.lose_webhooks > 0 {
             shop.reconcile().await?;
         }
         let order = shop.reaches(&eve, order, "refunded").await?;
-        ensure!(shop.is_returned(payment).await?, "order {order} is refunded, and its charge is not");
+        ensure!(shop.at_gateway(payment).await?.kept_minor() == 0, "order {order} is refunded, and its charge is not");
         waited_ms.push(number(&order, "refunded_ms")? - number(&order, "refunding_ms")?);
     }
     let seconds: Vec<_> = waited_ms.iter().map(|ms| format!("{:.1} s", *ms as f64 / 1000.0)).collect();
     Ok(format!(
-        "it did not respond, but called back twice: {}; it lost the callback too, and the reconciliation found the refund: \
+        "it did not respond, but sent its webhook twice: {}; it lost the webhook too, and the reconciliation found the refund: \
          {}; it rejected the refund, which was retried: {}",
         seconds[0], seconds[1], seconds[2]
     ))
@@ -42,7 +42,7 @@ pub(super) async fn gateway_initiated(shop: ShopDriver) -> Result<String> {
     let finn = shop.user("finn");
     let (order, payment) = shop.buy(&finn, "tea").await?;
     shop.packet_becomes(&finn, &order, "open").await?;
-    shop.operator().post(shop.at.gateway, &format!("/charges/{payment}/refund"), &Value::Null).await?;
+    shop.operator().post(shop.at.gateway, &format!("/payments/{payment}/refund"), &json!({})).await?;
     shop.reaches(&finn, &order, "refunded").await?;
     shop.packet_becomes(&finn, &order, "refunded").await?;
     Ok("the order and its red packet are refunded as well".to_owned())

@@ -23,7 +23,6 @@ use seckill_demo::stack::programs::{ProcessSpecFactory, StackAddresses};
 use seckill_demo::stack::shop::until;
 use seckill_demo::stack::storage::{ShopDatabases, all_rows};
 use seckill_demo::stack::up::{BrokerNodeCount, ShopProcessStack, StackOptions, TimeToPay};
-use serde_json::Value;
 use shop_platform::events;
 use shop_platform::http::http_client;
 use tokio::net::{TcpListener, TcpStream};
@@ -97,7 +96,7 @@ impl Shop {
         let mut orders = Vec::new();
         for _ in 0..ORDERS_PER_BATCH {
             let order = buyer.place(self.at.orders, "tea").await.unwrap();
-            buyer.post(self.at.orders, &format!("/orders/{order}/pay"), &Value::Null).await.unwrap();
+            buyer.pay(self.at.orders, &order).await.unwrap();
             let path = format!("/orders/{order}");
             let poll = || async { buyer.get(self.at.orders, &path).await.ok().filter(|it| it["shipped_ms"].is_i64()) };
             until("the order to be shipped", poll).await.unwrap();

@@ -1,12 +1,13 @@
-import { useEffect, useState } from "react";
+import { useEffect, useRef, useState } from "react";
 
-/** Counts down from `ms`. The caller chooses the clock that `ms` comes from. */
+/** Counts down to one deadline, which is `ms` away. The caller chooses the clock that `ms` comes from. */
 export function Countdown({ ms }: { ms: number }) {
   const [left, setLeft] = useState(ms);
+  const end = useRef(Infinity);
   useEffect(() => {
-    const end = performance.now() + ms;
-    setLeft(ms);
-    const ticking = setInterval(() => setLeft(end - performance.now()), 250);
+    // A value from a cache is too large, so the earliest end is the best one.
+    end.current = Math.min(end.current, performance.now() + ms);
+    const ticking = setInterval(() => setLeft(end.current - performance.now()), 250);
     return () => clearInterval(ticking);
   }, [ms]);
   const seconds = Math.max(0, Math.ceil(left / 1_000));

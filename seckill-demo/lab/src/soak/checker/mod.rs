@@ -56,7 +56,7 @@ pub fn check(snapshot: &ShopSnapshot) -> Vec<InvariantResult> {
         orders::have_one_key(snapshot),
         orders::cost_what_their_items_cost(snapshot),
         money::payments_agree_with_charges(snapshot),
-        money::charges_match_orders(snapshot),
+        money::balance_equals_books(snapshot),
         money::timely_charges_prevent_closing(snapshot),
         rewards::one_packet_per_paid_order(snapshot),
         rewards::wallets_have_what_was_opened(snapshot),
@@ -73,6 +73,7 @@ pub fn check(snapshot: &ShopSnapshot) -> Vec<InvariantResult> {
         sales::have_sold_everything(snapshot),
         sales::give_each_user_one_unit(snapshot),
         sales::have_an_order_for_each_purchase(snapshot),
+        sales::have_an_order_for_each_admitted_buyer(snapshot),
         sales::agree_with_their_gates(snapshot),
     ]
 }

@@ -1,6 +1,6 @@
 //! What must hold for flash sales: between their rows, their orders and the gate in front of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use flash_sale::gate::GatePhase;
 use order_service::orders::tables::order;
@@ -78,6 +78,22 @@ pub(super) fn agree_with_their_gates(snapshot: &ShopSnapshot) -> InvariantResult
             return Some(format!("the gate of sale {id} counts {counted:?}, and the database {rows:?}"));
         }
         (gate.phase != GatePhase::Open).then(|| format!("the gate of sale {id} is closed"))
+    })
+}
+
+/// A purchase that was in the queue while its gate was rebuilt is rejected, or rolled back by its checkback.
+pub(super) fn have_an_order_for_each_admitted_buyer(snapshot: &ShopSnapshot) -> InvariantResult {
+    let invariant = "every admitted buyer has an order, unless Redis has lost the gate";
+    let rejections: HashMap<_, _> = snapshot.purchases.iter().map(|row| (&row.id, row.rejection.as_deref())).collect();
+    InvariantResult::check_rows(invariant, &snapshot.admitted, |admitted| {
+        let was_rebuilt = || snapshot.sales.iter().any(|sale| sale.id == admitted.sale_id && sale.epoch > 1);
+        let why = match rejections.get(&admitted.purchase_id) {
+            Some(None | Some("old_gate")) => return None,
+            None if was_rebuilt() => return None,
+            Some(Some(rejection)) => rejection,
+            None => "it never arrived",
+        };
+        Some(format!("purchase {} was admitted, and has no order: {why}", admitted.purchase_id))
     })
 }
 

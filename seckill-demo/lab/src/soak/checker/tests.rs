@@ -12,11 +12,11 @@ use shop_analytics::tables::order as analytics_order;
 use shop_platform::events::OrderItem;
 use shop_platform::partners::NotificationChannel;
 use shop_platform::sales::{OrderState, sale};
-use shop_simulators::gateway::Charge;
+use shop_simulators::gateway::tables::intent;
 use shop_simulators::partners::{Parcel, TextMessage};
 
 use super::{check, report};
-use crate::soak::snapshot::{AcknowledgedOrder, ShopSnapshot};
+use crate::soak::snapshot::{AcknowledgedOrder, AdmittedPurchase, ShopSnapshot};
 
 const PRICE: i64 = 8_000;
 
@@ -70,24 +70,23 @@ impl ShopSnapshot {
     }
 
     fn pay(&mut self, id: &str, is_refunded: bool) {
+        let order =
+            order::Model { id: id.into(), amount_minor: PRICE, currency: "CNY".into(), ..order::Model::default() };
+        let refunded_minor = if is_refunded { PRICE } else { 0 };
         self.payments.push(payment::Model {
+            state: if is_refunded { PaymentState::Refunded } else { PaymentState::Paid },
+            pays_order: true,
+            refunded_minor,
+            ..payment::Model::started(&order, format!("payment of {id}"), "card".into(), 0)
+        });
+        self.charges.push(intent::Model {
             id: format!("payment of {id}"),
             order_id: id.into(),
-            amount_minor: PRICE,
-            currency: "CNY".into(),
-            state: if is_refunded { PaymentState::Refunded } else { PaymentState::Paid },
-            charge_id: Some(format!("charge of {id}")),
-            created_ms: 0,
-            updated_ms: 0,
-        });
-        self.charges.push(Charge {
-            id: format!("charge of {id}"),
-            pay_id: format!("payment of {id}"),
-            order_id: id.into(),
-            amount_minor: PRICE,
-            currency: "CNY".into(),
-            refunded_ms: is_refunded.then_some(0),
-            ..Charge::default()
+            received_minor: PRICE,
+            refunded_minor,
+            currency: "cny".into(),
+            charged_ms: Some(0),
+            ..intent::Model::default()
         });
         self.packets.push(packets::Model {
             order_id: id.into(),
@@ -160,6 +159,7 @@ fn sell_the_last(snapshot: &mut ShopSnapshot) {
     // Purchases have no idempotency key.
     snapshot.keys.pop();
     let (id, user_id, sale_id) = (order.id.clone(), order.user_id.clone(), "rush".into());
+    snapshot.admitted.push(AdmittedPurchase { purchase_id: id.clone(), sale_id: "rush".into() });
     snapshot.purchases.push(purchase::Model { id, sale_id, user_id, rejection: None, created_ms: 0 });
     let gate = GateStatus { phase: GatePhase::Open, revision: 0, epoch: 1, initial: 1, left: 0, reserved: 0, sold: 1 };
     snapshot.gates.push(("rush".into(), gate));
@@ -235,12 +235,14 @@ fn every_kind_of_violation_is_found_and_names_its_row() {
         ("payment of paid of order paid is Started", |snapshot| snapshot.payments[0].state = PaymentState::Started),
         ("payment of paid has 1 rows and 2 charges", |snapshot| snapshot.charges.push(snapshot.charges[0].clone())),
         ("payment of paid has 0 rows and 1 charges", |snapshot| drop(snapshot.payments.remove(0))),
-        ("payment of paid does not match its charge", |snapshot| snapshot.charges[0].amount_minor += 1),
+        ("payment of paid does not match its charge", |snapshot| snapshot.charges[0].received_minor += 1),
+        ("7990 was charged and not refunded for order paid", |snapshot| snapshot.charges[0].refunded_minor = 10),
+        ("of order refunded is RefundFailed", |snapshot| snapshot.payments[1].state = PaymentState::RefundFailed),
         ("8000 was charged and not refunded for order paid, which is Closed, not 0", |snapshot| {
             snapshot.orders[0].state = OrderState::Closed;
         }),
         ("0 was charged and not refunded for order paid, which is Shipped, not 8000", |snapshot| {
-            snapshot.charges[0].refunded_ms = Some(0);
+            snapshot.charges[0].refunded_minor = PRICE;
         }),
         ("order paid is Shipped and has 2 red packets, not 1", |snapshot| {
             snapshot.packets.push(packets::Model { id: "second".into(), ..snapshot.packets[0].clone() });
@@ -299,6 +301,10 @@ fn every_kind_of_violation_is_found_and_names_its_row() {
             snapshot.orders[2] = order::Model { id: "closed".into(), ..snapshot.orders[4].clone() };
         }),
         ("purchase rushed was accepted 0 times, and has 1 orders", |snapshot| snapshot.purchases.clear()),
+        ("purchase rushed was admitted, and has no order: it never arrived", |snapshot| snapshot.purchases.clear()),
+        ("purchase rushed was admitted, and has no order: sold_out", |snapshot| {
+            snapshot.purchases[0].rejection = Some("sold_out".into());
+        }),
         ("the gate of sale rush counts", |snapshot| snapshot.gates[0].1.left = 1),
         ("the gate of sale rush is closed", |snapshot| snapshot.gates[0].1.phase = GatePhase::Closed),
     ];

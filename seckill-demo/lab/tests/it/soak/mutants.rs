@@ -20,7 +20,6 @@ const SERVICE: &str = "order-service/platform/src/service.rs";
 const CLOSING: &str = "order-service/src/orders/closer.rs";
 const WORKFLOW: &str = "order-service/src/orders/workflow.rs";
 const REFUNDS: &str = "order-service/src/orders/refunds.rs";
-const CHARGES: &str = "order-service/simulators/src/gateway/charges.rs";
 const ACCEPTING: &str = "order-service/src/orders/purchases.rs";
 const BUYING: &str = "seckill-demo/sale/src/purchases.rs";
 const GATE: &str = "seckill-demo/sale/src/gate/mod.rs";
@@ -53,31 +52,20 @@ const MUTANTS: [Mutant; 9] = [
     },
     Mutant {
         name: "CloseSkipsGateway",
-        edits: &[SourceEdit {
-            file: CLOSING,
-            code: "started.contains_key(&order.row.id)",
-            change: "!MUTANT && CODE",
-        }],
+        edits: &[
+            SourceEdit { file: CLOSING, code: "cancel_payments(context, &orders).await {", change: "(if MUTANT { Ok(()) } else { cancel_payments(context, &orders).await }) {" },
+            SourceEdit { file: CLOSING, code: "order.row.id != open.order_id", change: "MUTANT || CODE" },
+        ],
         found: "ms, and closed as unpaid",
     },
-    // The shop retries a refund until it has a response. The gateway pays for each request.
     Mutant {
-        name: "RefundSentTwice",
+        name: "PendingRefundCountsAsDone",
         edits: &[SourceEdit {
-            file: CHARGES,
-            code: "self.for_payment(pay_id).await
-    }
-
-    pub async fn totals(",
-            change: "let charge = self.for_payment(pay_id).await?;
-        if MUTANT && charge.refunded_ms != Some(now_ms) {
-            let [id, pay_id] = [(); 2].map(|()| Uuid::now_v7().to_string());
-            let again = Model { id, pay_id, acknowledged_ms: Some(now_ms), ..charge };
-            database::insert_all::<ActiveModel>(&self.db, vec![again]).await?;
-        }
-        CODE",
+            file: "order-service/platform/src/gateway/stripe.rs",
+            code: "totals.pending_minor += refund.amount;",
+            change: "if MUTANT { totals.succeeded_minor += refund.amount; totals.version += 10; } else { CODE }",
         }],
-        found: "has 0 rows and 1 charges",
+        found: "is Refunded, and not Paid",
     },
     Mutant {
         name: "CloseIgnoresPayment",
@@ -215,16 +203,16 @@ const DEMO_MUTANTS: [(&str, SourceEdit); 6] = [
         },
     ),
     (
-        "CallbackRetryCharges",
+        "WebhookRetryCharges",
         SourceEdit {
-            file: CHARGES,
-            code: "let attempts = charge.attempts.saturating_add(1);",
-            change: "if MUTANT {
-            let [id, pay_id] = [(); 2].map(|()| Uuid::now_v7().to_string());
-            let again = Model { id, pay_id, acknowledged_ms: Some(0), ..charge.clone() };
-            database::insert_all::<ActiveModel>(&self.db, vec![again]).await?;
-        }
-        CODE",
+            file: "order-service/simulators/src/gateway/webhooks.rs",
+            code: "let update = Entity::update_many()
+                .col_expr(Column::FailedAttempts",
+            change: "if MUTANT && let Ok(charge) = super::ledger::find(db, &event.intent_id).await {
+                let again = super::tables::intent::Model { id: event.id.clone(), ..charge };
+                shop_platform::database::insert_all::<super::tables::intent::ActiveModel>(db, vec![again]).await?;
+            }
+            CODE",
         },
     ),
     (
@@ -249,7 +237,7 @@ const DEMO_MUTANTS: [(&str, SourceEdit); 6] = [
         "PointsDoubled",
         SourceEdit {
             file: "order-service/src/points/ledger.rs",
-            code: "paid.amount_minor / POINT_MINOR",
+            code: "money::major_units(paid.amount_minor, &paid.currency)",
             change: "CODE * (if MUTANT { 2 } else { 1 })",
         },
     ),
@@ -263,7 +251,7 @@ const DEMO_CHECKS: [(&str, &str, &[&str]); 11] = [
     ("InboxForgets", "fault deliver-twice", &["did not happen exactly once"]),
     ("CheckbackLies", "fault kill-order-service", &["for all effects of the payments"]),
     ("RebuildForgetsOrders", "fault flush-redis", &["more was sold than there was"]),
-    ("CallbackRetryCharges", "fault drop-callback", &["did not happen exactly once"]),
+    ("WebhookRetryCharges", "fault drop-webhook", &["did not happen exactly once"]),
     ("BuyerWaitsForOrder", "fault slow-database", &["when all purchases had an order already"]),
     ("PointsDoubled", "fault pause-consumer", &["did not happen exactly once"]),
     ("PointsDoubled", "fault restart-broker", &["did not happen exactly once"]),

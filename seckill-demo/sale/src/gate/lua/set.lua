@@ -12,9 +12,6 @@ end
 local revision, newer = tonumber(gate[3]), tonumber(ARGV[1])
 if newer > revision or (newer == revision and tonumber(ARGV[2]) > tonumber(gate[4])) then
   redis.call('HSET', KEYS[1], 'revision', ARGV[1], 'phase', ARGV[2])
-  -- After a sale its gate is only needed until all orders are paid or closed. A week is far longer.
-  for _, key in ipairs(KEYS) do
-    if ARGV[2] == '2' then redis.call('EXPIRE', key, 604800) else redis.call('PERSIST', key) end
-  end
+  set_expiry(ARGV[2])
 end
 return 'done'

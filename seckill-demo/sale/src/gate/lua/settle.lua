@@ -9,7 +9,7 @@ if gate[1] ~= replid() then
 end
 if gate[2] then
   if now_ms() < tonumber(gate[3]) then return 'building' end
-  -- The builder died. Nobody builds the gate of a sale that is over, so the event must not wait for one.
+  -- The builder died. Nobody builds the gate of a sale that has released its units, so the event must not wait for one.
   redis.call('UNLINK', KEYS[1], KEYS[2], KEYS[3])
   return 'unknown'
 end

@@ -29,5 +29,12 @@ local function now_ms()
   return time[1] * 1000 + math.floor(time[2] / 1000)
 end
 
+-- After a sale its gate is only needed until all orders are paid or closed. A week is far longer.
+local function set_expiry(phase)
+  for _, key in ipairs(KEYS) do
+    if phase == '2' then redis.call('EXPIRE', key, 604800) else redis.call('PERSIST', key) end
+  end
+end
+
 -- A sale without an end has 0.
 local function is_over(ends_ms) return ends_ms ~= '0' and now_ms() >= tonumber(ends_ms) end

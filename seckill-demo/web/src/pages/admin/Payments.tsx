@@ -19,7 +19,12 @@ export function Payments() {
 
 export function Refunds() {
   const t = useText();
-  return <PaymentList path="/admin/refunds" title={t("Pending and completed refunds", "退款中和已退款的支付")} />;
+  return (
+    <PaymentList
+      path="/admin/refunds"
+      title={t("Pending, failed and completed refunds", "退款中、退款失败和已退款的支付")}
+    />
+  );
 }
 
 function Reconciliation() {
@@ -38,8 +43,8 @@ function Reconciliation() {
     >
       <p className="muted">
         {t(
-          "Each minute the shop compares its payments with the gateway’s statement, and makes up for lost callbacks.",
-          "商城每分钟与网关账单核对一次，并补上丢失的回调。",
+          "Each minute the shop compares its payments with the gateway’s events, and makes up for lost webhooks.",
+          "商城每分钟与网关事件核对一次，并补上丢失的回调。",
         )}
       </p>
       <div role="status">
@@ -71,6 +76,16 @@ function PaymentList({ path, title }: { path: "/admin/payments" | "/admin/refund
       {t("Refund", "退款")}
     </Action>
   );
+  const resolve = (id: string) => (
+    <>
+      <Action size="small" act={() => operator.POST("/orders/{id}/retry-refund", { params: { path: { id } } })}>
+        {t("Try again", "重试")}
+      </Action>
+      <Action size="small" act={() => operator.POST("/orders/{id}/repayment", { params: { path: { id } } })}>
+        {t("Mark as repaid", "标记为已线下退款")}
+      </Action>
+    </>
+  );
   return (
     <LivePanel title={title} of={page} extra={buttons}>
       {({ rows }) => (
@@ -79,21 +94,25 @@ function PaymentList({ path, title }: { path: "/admin/payments" | "/admin/refund
           id={(payment) => payment.id}
           columns={[
             [t("Order", "订单"), (payment) => <OrderLink id={payment.order_id} />],
-            [
-              t("Charge", "网关流水"),
-              ({ charge_id }) => (charge_id ? <code title={charge_id}>{shortId(charge_id)}</code> : "–"),
-            ],
+            [t("Payment", "网关流水"), ({ gateway_id }) => <code title={gateway_id}>{shortId(gateway_id)}</code>],
             [
               t("State", "状态"),
-              ({ state, order_id }) => (
+              ({ state, order_id, failure }) => (
                 <div className="row">
                   <State is={state} />
                   {state === "paid" && refund(order_id)}
+                  {state === "refund_failed" && resolve(order_id)}
+                  {failure && (
+                    <span className="muted" lang="en">
+                      {failure}
+                    </span>
+                  )}
                 </div>
               ),
             ],
             [t("Changed", "更新时间"), (payment) => time(payment.updated_ms)],
             [t("Amount", "金额"), (payment) => money(payment.amount_minor, payment.currency), "right"],
+            [t("Returned", "已退金额"), (payment) => money(payment.refunded_minor, payment.currency), "right"],
           ]}
         />
       )}

@@ -13,8 +13,8 @@ const FAULTS: Record<Demo["Fault"], { title: Text; happens: string; expected: st
     happens: "订单服务在提交支付之后、发送 END_TRANSACTION 之前崩溃",
     expected: "回查使消息得以发布；订单恰好有一个红包",
   },
-  "drop-callback": {
-    title: ["Drop a callback", "丢弃回调"],
+  "drop-webhook": {
+    title: ["Drop a webhook", "丢弃回调"],
     happens: "支付网关的一次回调丢失",
     expected: "网关再次回调；订单只支付一次",
   },

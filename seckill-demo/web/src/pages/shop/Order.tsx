@@ -15,6 +15,9 @@ export function Order({ id }: { id: string }) {
   const [user] = useUser();
   const live = usePolled(["order", user, id], () => buyer(user).GET("/orders/{id}", { params: { path: { id } } }));
   const order = live.data;
+  const { data: payments = [] } = usePolled(["payments", user, id], () =>
+    buyer(user).GET("/orders/{id}/payments", { params: { path: { id } } }),
+  );
   return (
     <Page title={`${t("Order", "订单")} ${shortId(id)}`}>
       <div className="two-columns">
@@ -26,12 +29,14 @@ export function Order({ id }: { id: string }) {
           {(shown) => (
             <>
               <Summary order={shown} />
-              {shown.state === "closed" && <LateCharge order={shown} />}
+              {payments.map((payment) => (
+                <RefundNote key={payment.id} payment={payment} />
+              ))}
               <Choices order={shown} />
             </>
           )}
         </LivePanel>
-        {order?.state === "created" && <Payment order={order} />}
+        {order?.state === "created" && <Payment order={order} payments={payments} />}
         {order?.paid_ms && order.amount_minor > 0 && <RedPacket order={id} />}
         {order?.shipped_ms && !order.returned_ms && (order.returning_ms || order.refunded_ms) && (
           <Panel title={t("Warehouse (you act as the operator)", "仓库（你现在是运营人员）")}>
@@ -72,17 +77,23 @@ function Summary({ order }: { order: Orders["Order"] }) {
   );
 }
 
-function LateCharge({ order: { id, user_id } }: { order: Orders["Order"] }) {
+/** Says what the order's state does not: that a charge has not paid the order, or that a refund is partial or has failed. */
+function RefundNote({ payment }: { payment: Orders["Payment"] }) {
   const t = useText();
   const { money } = useFormat();
-  const request = { params: { path: { id } } };
-  const { data } = usePolled(["payment", id], () => buyer(user_id).GET("/orders/{id}/payment", request));
-  if (!data || data.state === "started") return null;
-  const amount = money(data.amount_minor, data.currency);
+  const { state, pays_order } = payment;
+  const amount = money(payment.amount_minor, payment.currency);
+  const refunded = money(payment.refunded_minor, payment.currency);
+  if (state === "refund_failed") {
+    return <p>{t("The refund has failed. The shop’s staff will try again.", "退款失败，商城工作人员将重试。")}</p>;
+  }
+  if (state === "paid" && payment.refunded_minor > 0)
+    return <p>{t(`You have ${refunded} back.`, `已退回 ${refunded}。`)}</p>;
+  if (pays_order || (state !== "refund_due" && state !== "refunded")) return null;
   return (
     <p>
-      {t(`You were charged ${amount}, but the order is closed. `, `已扣款 ${amount}，但订单已关闭。`)}
-      {data.state === "refunded" ? t("You have the money back.", "款项已退回。") : t("A refund follows.", "即将退款。")}
+      {t(`You were charged ${amount}, which did not pay this order. `, `已扣款 ${amount}，但未用于支付本订单。`)}
+      {state === "refunded" ? t("You have the money back.", "款项已退回。") : t("A refund follows.", "即将退款。")}
     </p>
   );
 }

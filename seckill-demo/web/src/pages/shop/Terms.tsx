@@ -27,12 +27,12 @@ export function Terms({ sale }: { sale: Sale["SaleOverview"] }) {
         <span>{stock}</span>
         {isAhead && sale.starts_ms && (
           <span>
-            {t("Starts in", "距开始")} <Countdown ms={sale.starts_ms - sale.now_ms} />
+            {t("Starts in", "距开始")} <Countdown key={sale.starts_ms} ms={sale.starts_ms - sale.now_ms} />
           </span>
         )}
         {state === "open" && sale.ends_ms && (
           <span>
-            {t("Ends in", "距结束")} <Countdown ms={sale.ends_ms - sale.now_ms} />
+            {t("Ends in", "距结束")} <Countdown key={sale.ends_ms} ms={sale.ends_ms - sale.now_ms} />
           </span>
         )}
       </div>

@@ -1,13 +1,16 @@
-//! Error responses of the flash sale, with their headers for caching and retrying.
+//! The responses of the flash sale that have headers for caching or retrying.
 
 use std::time::Duration;
 
 use aide::OperationOutput;
 use aide::generate::GenContext;
 use aide::openapi::{Operation, Response as ResponseSpec};
+use axum::Json;
 use axum::http::header::{CACHE_CONTROL, RETRY_AFTER};
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use schemars::JsonSchema;
+use serde::Serialize;
 use shop_platform::http::Problem;
 
 #[derive(Debug)]
@@ -29,9 +32,8 @@ impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         match self {
             ErrorResponse::SoldOut(ttl) => {
-                let cache_control = format!("public, max-age={}", ttl.as_secs());
                 let problem = Problem::new(StatusCode::CONFLICT, "sold_out", "sold out; unpaid units may come back");
-                ([(CACHE_CONTROL, cache_control)], problem).into_response()
+                (cache_for(ttl), problem).into_response()
             }
             ErrorResponse::RateLimited(problem, after) => {
                 ([(RETRY_AFTER, after.as_secs().max(1).to_string())], problem).into_response()
@@ -50,6 +52,28 @@ impl OperationOutput for ErrorResponse {
 
     fn inferred_responses(ctx: &mut GenContext, operation: &mut Operation) -> Vec<(Option<u16>, ResponseSpec)> {
         Problem::inferred_responses(ctx, operation)
+    }
+}
+
+/// Returns the header that lets a proxy give a response to everybody for this time.
+fn cache_for(ttl: Duration) -> [(HeaderName, String); 1] {
+    [(CACHE_CONTROL, format!("max-age=0, s-maxage={}", ttl.as_secs()))]
+}
+
+/// A response that is the same for everybody, so a proxy may cache it for this time.
+pub(crate) struct CacheableResponse<T>(pub(crate) Duration, pub(crate) T);
+
+impl<T: Serialize> IntoResponse for CacheableResponse<T> {
+    fn into_response(self) -> Response {
+        (cache_for(self.0), Json(self.1)).into_response()
+    }
+}
+
+impl<T: JsonSchema> OperationOutput for CacheableResponse<T> {
+    type Inner = T;
+
+    fn inferred_responses(ctx: &mut GenContext, operation: &mut Operation) -> Vec<(Option<u16>, ResponseSpec)> {
+        Json::<T>::inferred_responses(ctx, operation)
     }
 }
 

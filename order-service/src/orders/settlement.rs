@@ -1,0 +1,193 @@
+//! Brings a payment and its order up to date with the gateway's report. Webhooks, the closer, refunds and reconciliation all end
+//! here, and a report may come twice or late.
+
+use schemars::JsonSchema;
+use sea_orm::QuerySelect;
+use serde::Serialize;
+use shop_platform::database;
+use shop_platform::events;
+use shop_platform::gateway::{PaymentReport, PaymentStatus};
+
+use super::context::OrderContext;
+use super::error::OrderError;
+use super::pay::pay;
+use super::reader::{self, Order};
+use super::tables::PaymentState;
+use super::tables::payment::{ActiveModel, Model};
+use super::{payment_rows, refunds};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum SettlementResult {
+    /// This report paid the order.
+    Paid,
+    /// The payment has changed in another way: for example, it was declined or refunded.
+    Updated,
+    /// The shop knew everything in this report.
+    Unchanged,
+    /// The report is not about a payment of this shop.
+    Ignored,
+    /// A charge names an order that this shop does not know. It may belong to another shop with the same account.
+    UnknownOrder,
+}
+
+/// Reads a payment from the gateway, and settles it.
+pub(super) async fn refresh(context: &OrderContext, gateway_id: &str) -> Result<SettlementResult, OrderError> {
+    settle(context, &context.gateway.payment(gateway_id).await?).await
+}
+
+/// After `Ok`, the gateway need not report this state again.
+pub(super) async fn settle(context: &OrderContext, report: &PaymentReport) -> Result<SettlementResult, OrderError> {
+    let Some(order_id) = &report.order_id else { return Ok(SettlementResult::Ignored) };
+    let is_kept = report.status == PaymentStatus::Charged && report.refundable_minor() > 0;
+    if !is_kept || !pay(context, order_id, report).await? {
+        return record(context, order_id, report).await;
+    }
+    if report.refunds.version > 0 {
+        record(context, order_id, report).await?;
+    }
+    Ok(SettlementResult::Paid)
+}
+
+/// Records everything except a charge that pays its order.
+async fn record(
+    context: &OrderContext,
+    order_id: &str,
+    report: &PaymentReport,
+) -> Result<SettlementResult, OrderError> {
+    let now_ms = context.clock.now_ms();
+    // The buyer may have removed a closed order.
+    let order = reader::read_all(&context.db, vec![order_id.to_owned()]).await?.pop();
+    let mut tx = context.txn.begin().await?;
+    let locked = reader::lock_all(&tx, vec![order_id.to_owned()]).await?.pop();
+    let stored = payment_rows::by_gateway_ids(std::slice::from_ref(&report.id)).lock_exclusive().one(&tx).await?;
+    let before = match (stored, &locked) {
+        (Some(payment), _) if payment.order_id == order_id => payment,
+        // Somebody else has charged the buyer for our order, for example the gateway's staff.
+        (None, Some(order)) if report.status == PaymentStatus::Charged => {
+            let payment = Model::started(order, report.id.clone(), String::new(), now_ms);
+            database::insert_all::<ActiveModel>(&tx, vec![payment.clone()]).await?;
+            payment
+        }
+        (None, _) if report.status != PaymentStatus::Charged => return Ok(SettlementResult::Ignored),
+        _ => {
+            tracing::error!(
+                gateway_id = report.id,
+                order_id,
+                "the gateway has charged for an order that this shop does not know"
+            );
+            return Ok(SettlementResult::UnknownOrder);
+        }
+    };
+    let after = updated(&before, report);
+    if after == before {
+        tx.rollback_and_confirm().await?;
+        return Ok(SettlementResult::Unchanged);
+    }
+    payment_rows::save(&tx, Model { updated_ms: now_ms, ..after.clone() }).await?;
+    if after.refund_failures > before.refund_failures {
+        refunds::log_failure(&after, after.failure.as_deref().unwrap_or_default());
+    }
+    match (after.state, order.zip(locked)) {
+        (state, _) if state == before.state => {}
+        (PaymentState::RefundDue, _) => tx.publish(events::task(events::REFUND_DUE, order_id))?,
+        (PaymentState::Refunded, Some((order, row))) if after.pays_order => {
+            refunds::mark_refunded(&mut tx, &Order { row, ..order }, now_ms).await?;
+        }
+        _ => {}
+    }
+    tx.commit().await?;
+    Ok(SettlementResult::Updated)
+}
+
+/// Returns the payment after a report that has not paid its order.
+fn updated(before: &Model, report: &PaymentReport) -> Model {
+    let mut after = before.clone();
+    match &report.status {
+        // The charge came late, is a second one, or has another amount than the order.
+        PaymentStatus::Charged if !before.state.is_charged() => {
+            after.state = PaymentState::RefundDue;
+            after.amount_minor = report.amount_minor;
+            after.currency.clone_from(&report.currency);
+            after.failure = None;
+        }
+        PaymentStatus::Declined { reason } if before.state == PaymentState::Started => {
+            after.state = PaymentState::Declined;
+            after.failure = Some(reason.clone());
+        }
+        PaymentStatus::Cancelled if before.state == PaymentState::Started => after.state = PaymentState::Cancelled,
+        _ => {}
+    }
+    let refunds = &report.refunds;
+    if refunds.version <= before.refund_version {
+        return after;
+    }
+    after.refund_version = refunds.version;
+    after.refund_failures = refunds.failures;
+    after.refunded_minor = refunds.succeeded_minor;
+    if refunds.succeeded_minor >= after.amount_minor {
+        after.state = PaymentState::Refunded;
+        after.failure = None;
+    } else if refunds.failures > before.refund_failures {
+        after.failure.clone_from(&refunds.failure_reason);
+        // A refund that the gateway's staff have begun leaves the payment paid.
+        if matches!(before.state, PaymentState::RefundDue | PaymentState::Refunded) {
+            after.state = PaymentState::RefundFailed;
+        }
+    }
+    after
+}
+
+#[cfg(test)]
+mod tests {
+    use shop_platform::gateway::RefundTotals;
+
+    use super::PaymentState::{Cancelled, Declined, Paid, RefundDue, RefundFailed, Refunded, Repaid, Started};
+    use super::*;
+    use crate::orders::tables::order;
+
+    #[test]
+    fn payment_only_moves_forward() {
+        let declined = PaymentStatus::Declined { reason: "no funds".into() };
+        let charged = PaymentStatus::Charged;
+        // The row's state, refund version and failures. The report's status, refund version, failures and refunded amount.
+        let cases = [
+            ((Started, 0, 0), (&PaymentStatus::Processing, 0, 0, 0), Started),
+            ((Started, 0, 0), (&declined, 0, 0, 0), Declined),
+            ((Started, 0, 0), (&PaymentStatus::Cancelled, 0, 0, 0), Cancelled),
+            ((Started, 0, 0), (&charged, 0, 0, 0), RefundDue),
+            ((Started, 0, 0), (&charged, 2, 0, 88), Refunded),
+            ((Started, 0, 0), (&charged, 3, 1, 0), RefundDue),
+            ((Declined, 0, 0), (&charged, 0, 0, 0), RefundDue),
+            ((Paid, 0, 0), (&declined, 0, 0, 0), Paid),
+            ((Paid, 0, 0), (&charged, 2, 0, 10), Paid),
+            ((Paid, 1, 0), (&charged, 3, 1, 0), Paid),
+            ((Paid, 2, 0), (&charged, 4, 0, 88), Refunded),
+            ((RefundDue, 0, 0), (&charged, 1, 0, 0), RefundDue),
+            ((RefundDue, 1, 0), (&charged, 3, 1, 0), RefundFailed),
+            // An operator has tried again, so the old failure no longer counts.
+            ((RefundDue, 3, 1), (&charged, 4, 1, 0), RefundDue),
+            ((RefundFailed, 3, 1), (&charged, 2, 0, 88), RefundFailed),
+            ((RefundFailed, 3, 1), (&charged, 5, 1, 88), Refunded),
+            ((Repaid, 3, 1), (&charged, 6, 2, 0), Repaid),
+            ((Refunded, 2, 0), (&charged, 0, 0, 0), Refunded),
+            ((Refunded, 2, 0), (&charged, 3, 1, 0), RefundFailed),
+        ];
+        let order = order::Model { amount_minor: 88, ..order::Model::default() };
+        for case @ ((state, refund_version, refund_failures), (status, version, failures, succeeded_minor), expected) in
+            cases
+        {
+            let before =
+                Model { state, refund_version, refund_failures, ..Model::started(&order, "p".into(), "m".into(), 0) };
+            let report = PaymentReport {
+                id: "p".into(),
+                order_id: None,
+                amount_minor: 88,
+                currency: String::new(),
+                status: status.clone(),
+                refunds: RefundTotals { version, failures, succeeded_minor, ..RefundTotals::default() },
+            };
+            assert_eq!(updated(&before, &report).state, expected, "{case:?}");
+        }
+    }
+}
