@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use sea_orm::{ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QuerySelect};
+use sea_orm::{ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QuerySelect, sea_query};
 use shop_platform::database;
 use shop_platform::events::{OrderItem, Purchase, ReservationOutcome};
 
@@ -155,7 +155,9 @@ async fn known_buyers(
     purchases: &[Purchase],
 ) -> Result<HashSet<String>, DbErr> {
     let in_batch = order::Column::UserId.is_in(purchases.iter().map(|purchase| &purchase.user_id));
-    let orders = order::Entity::find().filter(order::Column::SaleId.eq(sale_id)).filter(in_batch);
+    // This form hides the index of sales. The statistics do not know a new sale, so the planner would read all its orders.
+    let in_sale = sea_query::ExprTrait::eq(order::Column::SaleId.if_null(""), sale_id);
+    let orders = order::Entity::find().filter(in_sale).filter(in_batch);
     let users: Vec<String> = orders.select_only().column(order::Column::UserId).into_tuple().all(tx).await?;
     Ok(users.into_iter().collect())
 }

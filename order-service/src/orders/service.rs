@@ -28,6 +28,8 @@ const PAYMENTS_GROUP: &str = "order-service-payments";
 pub const COUPONS_GROUP: &str = "order-service-coupons";
 /// How long a purchase waits for its batch to fill. It is short, because the buyer is waiting for the order.
 const PURCHASE_LINGER: Duration = Duration::from_millis(20);
+/// The batches of a sale run one at a time, and each waits for two syncs to disk. So their size limits the rate.
+const PURCHASE_BATCH: usize = 256;
 const RECONCILIATION_INTERVAL: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -71,6 +73,7 @@ fn add_consumers(service: &mut Service, app: &AppState) -> anyhow::Result<()> {
     let consumer = service
         .idempotent_consumer(PURCHASES_GROUP, None)?
         .linger(PURCHASE_LINGER)
+        .max_batch(PURCHASE_BATCH)
         .with_state(app.0.clone())
         .on_batch(events::SALE_PURCHASE, async |app, batch| Ok(purchases::accept(&app.orders, bodies(batch)).await?));
     service.add_task(consumer.run_until(service.shutdown()));
