@@ -52,7 +52,7 @@ pub enum OrderError {
     TooManyPayments(usize),
     #[error("the bank is processing a payment of this order: try again when it has decided")]
     PaymentUnderWay,
-    #[error("order {0} has no failed refund")]
+    #[error("order {0} has no such failed refund")]
     NoFailedRefund(String),
     #[error("the order is paid: request a refund instead")]
     AlreadyPaid,

@@ -53,7 +53,7 @@ pub(super) async fn start(
     let mut unconfirmed = None;
     if let Some(open) = earlier.iter().find(|payment| payment.state == PaymentState::Started) {
         let report = if open.method == request.method {
-            context.gateway.payment(&open.gateway_id).await?
+            or_cancelled(open, context.gateway.payment(&open.gateway_id).await)?
         } else {
             cancel(context, open).await?
         };
@@ -72,15 +72,19 @@ pub(super) async fn start(
     respond(context, context.gateway.confirm(&gateway_id, request.return_url.as_deref()).await?).await
 }
 
-/// Cancels a payment unless it is too late, and returns its state. One that the gateway does not know counts as cancelled, so
-/// that its order can end. If it is charged after all, that charge is refunded.
+/// Cancels a payment unless it is too late, and returns its state.
 pub(super) async fn cancel(context: &OrderContext, payment: &Model) -> Result<PaymentReport, GatewayError> {
-    match context.gateway.cancel(&payment.gateway_id).await {
-        Err(GatewayError::Rejected(reason)) => {
+    or_cancelled(payment, context.gateway.cancel(&payment.gateway_id).await)
+}
+
+/// A payment that the gateway does not know counts as cancelled, so that its order can end.
+fn or_cancelled(payment: &Model, response: Result<PaymentReport, GatewayError>) -> Result<PaymentReport, GatewayError> {
+    match response {
+        Err(GatewayError::NotFound(reason)) => {
             tracing::error!(
                 payment.gateway_id,
                 reason,
-                "the gateway does not know this payment; has its account changed?"
+                "the gateway does not know this payment; if the account has changed, cancel or refund it in the old one"
             );
             Ok(PaymentReport {
                 id: payment.gateway_id.clone(),
@@ -111,7 +115,9 @@ async fn create(
     }
     let new = NewPayment { order_id: &order.id, amount_minor: order.amount_minor, currency: &order.currency, method };
     let gateway_id = match context.gateway.create(new, &format!("{}-{attempt}-{method}", order.id)).await {
-        Err(GatewayError::Rejected(reason)) => return Err(OrderError::PaymentRejected(reason)),
+        Err(GatewayError::Rejected(reason) | GatewayError::NotFound(reason)) => {
+            return Err(OrderError::PaymentRejected(reason));
+        }
         created => created?,
     };
 

@@ -104,24 +104,24 @@ pub(super) async fn repeat_failed(context: &OrderContext, order_id: &str) -> Res
     Ok(())
 }
 
-/// An operator has returned the money of the order's failed refunds in another way, for example by bank transfer.
-pub(super) async fn record_repayment(context: &OrderContext, order_id: &str) -> Result<(), OrderError> {
+/// An operator has returned the money of a failed refund in another way, for example by bank transfer.
+pub(super) async fn record_repayment(
+    context: &OrderContext,
+    order_id: &str,
+    payment_id: &str,
+) -> Result<(), OrderError> {
     let now_ms = context.clock.now_ms();
     // The buyer may have removed a closed order.
     let order = reader::read_all(&context.db, vec![order_id.to_owned()]).await?.pop();
     let mut tx = context.txn.begin().await?;
     let locked = reader::lock_all(&tx, vec![order_id.to_owned()]).await?.pop();
     let failed = payment_rows::in_state(vec![order_id.to_owned()], PaymentState::RefundFailed);
-    let failed = failed.lock_exclusive().all(&tx).await?;
-    if failed.is_empty() {
-        return Err(OrderError::NoFailedRefund(order_id.to_owned()));
-    }
-    if let Some((order, row)) = order.zip(locked).filter(|_| failed.iter().any(|payment| payment.pays_order)) {
+    let failed = failed.filter(payment::Column::Id.eq(payment_id)).lock_exclusive().one(&tx).await?;
+    let payment = failed.ok_or_else(|| OrderError::NoFailedRefund(order_id.to_owned()))?;
+    if let Some((order, row)) = order.zip(locked).filter(|_| payment.pays_order) {
         mark_refunded(&mut tx, &Order { row, ..order }, now_ms).await?;
     }
-    for payment in failed {
-        payment_rows::save(&tx, payment::Model { state: PaymentState::Repaid, updated_ms: now_ms, ..payment }).await?;
-    }
+    payment_rows::save(&tx, payment::Model { state: PaymentState::Repaid, updated_ms: now_ms, ..payment }).await?;
     tx.commit().await?;
     Ok(())
 }
@@ -138,7 +138,7 @@ pub(super) async fn execute(context: &OrderContext, mut commands: Vec<OrderTask>
     for (response, payment) in responses.into_iter().zip(&due) {
         match response {
             Ok(report) => _ = settlement::settle(context, &report).await?,
-            Err(GatewayError::Rejected(reason)) => {
+            Err(GatewayError::Rejected(reason) | GatewayError::NotFound(reason)) => {
                 log_failure(payment, &reason);
                 let tx = context.txn.begin().await?;
                 payment_rows::mark_refund_failed(&tx, payment, &reason, context.clock.now_ms()).await?;

@@ -260,13 +260,21 @@ async fn retry_refund(
     Ok(AcceptedResponse(payment_rows::for_order(&app.orders.db, &id).await?))
 }
 
-/// Records that the money of the order's failed refunds was returned outside the gateway. Returns the order's payments.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RepaymentRequest {
+    /// The `id` of the payment whose refund has failed.
+    payment_id: String,
+}
+
+/// Records that the money of a failed refund was returned outside the gateway. Returns the order's payments.
 async fn record_repayment(
     State(app): State<AppState>,
     _: AdminUser,
     Path(id): Path<String>,
+    JsonBody(request): JsonBody<RepaymentRequest>,
 ) -> Reply<Vec<payment::Model>> {
-    refunds::record_repayment(&app.orders, &id).await?;
+    refunds::record_repayment(&app.orders, &id, &request.payment_id).await?;
     Ok(Json(payment_rows::for_order(&app.orders.db, &id).await?))
 }
 

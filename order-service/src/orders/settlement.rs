@@ -88,6 +88,13 @@ async fn record(
     if after.refund_failures > before.refund_failures {
         refunds::log_failure(&after, after.failure.as_deref().unwrap_or_default());
     }
+    if after.state == PaymentState::Repaid && after.refunded_minor > before.refunded_minor {
+        tracing::error!(
+            order_id,
+            after.gateway_id,
+            "the gateway has refunded a repaid payment, so the buyer has the money twice"
+        );
+    }
     match (after.state, order.zip(locked)) {
         (state, _) if state == before.state => {}
         (PaymentState::RefundDue, _) => tx.publish(events::task(events::REFUND_DUE, order_id))?,
@@ -125,7 +132,7 @@ fn updated(before: &Model, report: &PaymentReport) -> Model {
     after.refund_version = refunds.version;
     after.refund_failures = refunds.failures;
     after.refunded_minor = refunds.succeeded_minor;
-    if refunds.succeeded_minor >= after.amount_minor {
+    if refunds.succeeded_minor >= after.amount_minor && before.state != PaymentState::Repaid {
         after.state = PaymentState::Refunded;
         after.failure = None;
     } else if refunds.failures > before.refund_failures {
@@ -170,6 +177,7 @@ mod tests {
             ((RefundFailed, 3, 1), (&charged, 2, 0, 88), RefundFailed),
             ((RefundFailed, 3, 1), (&charged, 5, 1, 88), Refunded),
             ((Repaid, 3, 1), (&charged, 6, 2, 0), Repaid),
+            ((Repaid, 3, 1), (&charged, 5, 1, 88), Repaid),
             ((Refunded, 2, 0), (&charged, 0, 0, 0), Refunded),
             ((Refunded, 2, 0), (&charged, 3, 1, 0), RefundFailed),
         ];

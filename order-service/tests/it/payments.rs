@@ -152,7 +152,10 @@ async fn order_stays_open_while_the_bank_processes_its_payment() {
 async fn order_closes_although_the_gateway_does_not_know_its_payment() {
     let shop = TestShop::open().await;
     let id = shop.order_to_approve("ann").await.order_id;
-    shop.gateway_db.execute_unprepared("DELETE FROM payment_intents").await.unwrap();
+    let forget = || shop.gateway_db.execute_unprepared("DELETE FROM payment_intents");
+    forget().await.unwrap();
+    assert_eq!(shop.pay_by(ALIPAY, "ann", &id).await.status(), 202, "the buyer can start again");
+    forget().await.unwrap();
     shop.fire_close_timer(&id).await;
     shop.until_state("ann", &id, OrderState::Closed).await;
 }

@@ -65,12 +65,15 @@ async fn refund_that_the_gateway_rejects_waits_for_an_operator() {
 #[tokio::test(flavor = "multi_thread")]
 async fn operator_ends_a_failed_refund_by_repaying_the_buyer() {
     let (shop, TestPayment { order_id: id, .. }) = shop_with_a_paid_order().await;
-    let repayment = format!("orders/{id}/repayment");
-    assert_eq!(shop.act("op", &repayment).await, (409, "no_failed_refund".into()));
+    let payment_id = shop.payments("ann", &id).await.remove(0).id;
+    let repay = async |payment_id: &str| {
+        shop.post("op", &format!("orders/{id}/repayment"), &json!({ "payment_id": payment_id })).await.status().as_u16()
+    };
+    assert_eq!(repay(&payment_id).await, 409);
     shop.gateway_db.execute_unprepared("UPDATE payment_intents SET refunded_minor = 1").await.unwrap();
     shop.act("ann", &format!("orders/{id}/refund")).await;
     shop.until_payments("ann", &id, &[PaymentState::RefundFailed]).await;
-    assert_eq!(shop.act("op", &repayment).await.0, 200);
+    assert_eq!([repay("another").await, repay(&payment_id).await], [409, 200]);
     assert_eq!(shop.state("ann", &id).await, OrderState::Refunded);
     assert_eq!(shop.act("op", &format!("orders/{id}/retry-refund")).await, (409, "no_failed_refund".into()));
 }

@@ -108,6 +108,9 @@ pub enum GatewayError {
     /// The request had no effect, and repeating it will not help.
     #[error("{0}")]
     Rejected(String),
+    /// The account has no such payment.
+    #[error("{0}")]
+    NotFound(String),
 }
 
 #[derive(Debug, Error)]

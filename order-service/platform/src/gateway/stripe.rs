@@ -185,7 +185,8 @@ impl GatewayClient {
         }
         let message = response.json::<ErrorResponse>().await.ok().and_then(|body| body.error.message);
         match (status.as_u16(), message) {
-            (400 | 402 | 404, Some(message)) => Err(GatewayError::Rejected(message)),
+            (400 | 402, Some(message)) => Err(GatewayError::Rejected(message)),
+            (404, Some(message)) => Err(GatewayError::NotFound(message)),
             (401 | 403, message) => {
                 tracing::error!(%status, reason = message, "the payment gateway rejects the API key; check GATEWAY_API_KEY");
                 Err(unavailable("it rejects the API key"))

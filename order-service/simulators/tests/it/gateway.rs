@@ -113,7 +113,7 @@ async fn invalid_request_is_rejected_with_its_reason() {
     ];
     for (result, expected) in cases {
         assert!(
-            matches!(&result, Err(GatewayError::Rejected(reason)) if reason.contains(expected)),
+            matches!(&result, Err(GatewayError::Rejected(reason) | GatewayError::NotFound(reason)) if reason.contains(expected)),
             "{expected}: {result:?}"
         );
     }

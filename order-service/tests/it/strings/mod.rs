@@ -61,7 +61,7 @@ impl OpenApiOperation<'_> {
             TIMESTAMP_HEADER: (Clock::system().now_ms() / 1000).to_string(),
             "user": "ann", "user_id": "ann", "recipient": "ann", "password": "in the open", "order": "parcel",
             "product": "book", "name": "A book", "currency": "CNY", "sale_id": "sale", "channel": "sms", "text": "Hello",
-            "method": "pm_card_visa", "return_url": "http://127.0.0.1:9/",
+            "payment_id": new, "method": "pm_card_visa", "return_url": "http://127.0.0.1:9/",
         });
         if self.path == "/orders/{id}/pay" {
             strings["id"] = json!(shop.place("ann", &new).await.row.id);

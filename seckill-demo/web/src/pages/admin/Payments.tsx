@@ -76,12 +76,15 @@ function PaymentList({ path, title }: { path: "/admin/payments" | "/admin/refund
       {t("Refund", "退款")}
     </Action>
   );
-  const resolve = (id: string) => (
+  const resolve = (id: string, payment_id: string) => (
     <>
       <Action size="small" act={() => operator.POST("/orders/{id}/retry-refund", { params: { path: { id } } })}>
         {t("Try again", "重试")}
       </Action>
-      <Action size="small" act={() => operator.POST("/orders/{id}/repayment", { params: { path: { id } } })}>
+      <Action
+        size="small"
+        act={() => operator.POST("/orders/{id}/repayment", { params: { path: { id } }, body: { payment_id } })}
+      >
         {t("Mark as repaid", "标记为已线下退款")}
       </Action>
     </>
@@ -97,11 +100,11 @@ function PaymentList({ path, title }: { path: "/admin/payments" | "/admin/refund
             [t("Payment", "网关流水"), ({ gateway_id }) => <code title={gateway_id}>{shortId(gateway_id)}</code>],
             [
               t("State", "状态"),
-              ({ state, order_id, failure }) => (
+              ({ id, state, order_id, failure }) => (
                 <div className="row">
                   <State is={state} />
                   {state === "paid" && refund(order_id)}
-                  {state === "refund_failed" && resolve(order_id)}
+                  {state === "refund_failed" && resolve(order_id, id)}
                   {failure && (
                     <span className="muted" lang="en">
                       {failure}

@@ -89,11 +89,12 @@ function RefundNote({ payment }: { payment: Orders["Payment"] }) {
   }
   if (state === "paid" && payment.refunded_minor > 0)
     return <p>{t(`You have ${refunded} back.`, `已退回 ${refunded}。`)}</p>;
-  if (pays_order || (state !== "refund_due" && state !== "refunded")) return null;
+  const isBack = state === "refunded" || state === "repaid";
+  if (pays_order || (state !== "refund_due" && !isBack)) return null;
   return (
     <p>
       {t(`You were charged ${amount}, which did not pay this order. `, `已扣款 ${amount}，但未用于支付本订单。`)}
-      {state === "refunded" ? t("You have the money back.", "款项已退回。") : t("A refund follows.", "即将退款。")}
+      {isBack ? t("You have the money back.", "款项已退回。") : t("A refund follows.", "即将退款。")}
     </p>
   );
 }
