@@ -1,11 +1,10 @@
 //! Closes unpaid orders when their timers fire, or at the request of the buyer. One transaction changes their state, gives their
 //! stock and their coupons back, and publishes the events. A repeated timer has no effect.
 
-use futures_util::{StreamExt, stream};
 use sea_orm::sea_query::Expr;
 use sea_orm::{ColumnTrait, QueryFilter, QuerySelect};
 use shop_platform::events::{self, OrderTask, ReservationOutcome};
-use shop_platform::gateway::MAX_CONCURRENT_REQUESTS;
+use shop_platform::gateway;
 
 use super::context::OrderContext;
 use super::error::OrderError;
@@ -51,9 +50,8 @@ pub(super) async fn cancel(context: &OrderContext, user_id: &str, id: &str) -> R
 /// other results are still recorded.
 async fn cancel_payments(context: &OrderContext, orders: &[Order]) -> Result<(), OrderError> {
     let open = payment_rows::in_state(ids(orders), PaymentState::Started).all(&context.db).await?;
-    let requests: Vec<_> = open.iter().map(|payment| payments::cancel(context, payment)).collect();
     let mut result = Ok(());
-    for response in stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).collect::<Vec<_>>().await {
+    for response in gateway::send_all(open.iter().map(|payment| payments::cancel(context, payment)).collect()).await {
         match response {
             Ok(report) => _ = settlement::settle(context, &report).await?,
             Err(error) => result = Err(error.into()),

@@ -7,7 +7,9 @@ use sea_orm::{
 };
 use serde::{Deserialize, Serialize};
 use shop_platform::events::OrderItem;
+use shop_platform::service::Transaction;
 
+use super::context::OrderContext;
 use super::error::OrderError;
 use super::tables::order::{Column, Entity};
 use super::tables::{order, order_item};
@@ -72,6 +74,19 @@ pub(super) async fn lock_all(tx: &impl ConnectionTrait, ids: Vec<String>) -> Res
 
 pub(super) async fn lock(tx: &impl ConnectionTrait, id: &str) -> Result<order::Model, OrderError> {
     lock_all(tx, vec![id.to_owned()]).await?.pop().ok_or_else(|| OrderError::UnknownOrder(id.to_owned()))
+}
+
+/// Begins a transaction that locks the order, and returns the order as it is then. Returns `None` for an order that does not
+/// exist, for example because its buyer has removed it.
+pub(super) async fn begin_and_lock(
+    context: &OrderContext,
+    id: &str,
+) -> Result<(Transaction, Option<Order>), OrderError> {
+    // Items never change. They are read first, because a transaction that changes stock must not read before; see `stock`.
+    let order = read_all(&context.db, vec![id.to_owned()]).await?.pop();
+    let tx = context.txn.begin().await?;
+    let locked = lock_all(&tx, vec![id.to_owned()]).await?.pop();
+    Ok((tx, order.zip(locked).map(|(order, row)| Order { row, ..order })))
 }
 
 /// Lists this user's newest orders.

@@ -4,11 +4,10 @@
 
 use std::slice;
 
-use futures_util::{StreamExt, stream};
 use sea_orm::sea_query::Expr;
 use sea_orm::{ColumnTrait, DbErr, EntityTrait, QueryFilter, QuerySelect};
 use shop_platform::events::{self, OrderTask, tag};
-use shop_platform::gateway::{GatewayError, MAX_CONCURRENT_REQUESTS, PaymentReport};
+use shop_platform::gateway::{self, GatewayError, PaymentReport};
 use shop_platform::service::Transaction;
 
 use super::context::OrderContext;
@@ -26,7 +25,8 @@ const MAX_REPEATED: u64 = 100;
 /// Begins the refund of an order for its buyer, unless the parcel was sent. Succeeds if the refund has begun before.
 pub(super) async fn request(context: &OrderContext, user_id: &str, id: &str) -> Result<Order, OrderError> {
     let now_ms = context.clock.now_ms();
-    let (mut tx, order) = begin(context, reader::read_own(&context.db, user_id, id).await?).await?;
+    reader::read_own_row(&context.db, user_id, id).await?;
+    let (mut tx, order) = begin(context, id).await?;
     if !order.row.state.is_refund() {
         coupons::revoke_unused(&tx, id, now_ms).await?;
         start(&mut tx, &order, OrderTransition::Refund, now_ms).await?;
@@ -38,7 +38,8 @@ pub(super) async fn request(context: &OrderContext, user_id: &str, id: &str) -> 
 /// The buyer of a shipped order announces that the goods come back. The money follows when the warehouse has them.
 pub(super) async fn request_return(context: &OrderContext, user_id: &str, id: &str) -> Result<Order, OrderError> {
     let now_ms = context.clock.now_ms();
-    let (tx, order) = begin(context, reader::read_own(&context.db, user_id, id).await?).await?;
+    reader::read_own_row(&context.db, user_id, id).await?;
+    let (tx, order) = begin(context, id).await?;
     if order.row.returning_ms.is_none() {
         if !matches!(order.row.state, OrderState::Shipped | OrderState::Completed) {
             return Err(OrderError::NotShipped(order.row.state));
@@ -54,7 +55,7 @@ pub(super) async fn request_return(context: &OrderContext, user_id: &str, id: &s
 /// already, whatever became of the coupon that the order earned.
 pub(super) async fn accept_return(context: &OrderContext, id: &str) -> Result<Order, OrderError> {
     let now_ms = context.clock.now_ms();
-    let (mut tx, order) = begin(context, reader::read(&context.db, id).await?).await?;
+    let (mut tx, order) = begin(context, id).await?;
     if !order.row.state.is_refund() {
         coupons::revoke(&tx, id, now_ms).await?;
         start(&mut tx, &order, OrderTransition::Return, now_ms).await?;
@@ -67,11 +68,9 @@ pub(super) async fn accept_return(context: &OrderContext, id: &str) -> Result<Or
     reader::read(&context.db, id).await
 }
 
-/// Begins a transaction that locks the order, and returns the order as it is now.
-async fn begin(context: &OrderContext, order: Order) -> Result<(Transaction, Order), OrderError> {
-    let tx = context.txn.begin().await?;
-    let row = reader::lock(&tx, &order.row.id).await?;
-    Ok((tx, Order { row, ..order }))
+async fn begin(context: &OrderContext, id: &str) -> Result<(Transaction, Order), OrderError> {
+    let (tx, order) = reader::begin_and_lock(context, id).await?;
+    Ok((tx, order.ok_or_else(|| OrderError::UnknownOrder(id.to_owned()))?))
 }
 
 async fn set_time(tx: &Transaction, id: &str, column: order::Column, now_ms: i64) -> Result<(), DbErr> {
@@ -111,15 +110,14 @@ pub(super) async fn record_repayment(
     payment_id: &str,
 ) -> Result<(), OrderError> {
     let now_ms = context.clock.now_ms();
-    // The buyer may have removed a closed order.
-    let order = reader::read_all(&context.db, vec![order_id.to_owned()]).await?.pop();
-    let mut tx = context.txn.begin().await?;
-    let locked = reader::lock_all(&tx, vec![order_id.to_owned()]).await?.pop();
+    let (mut tx, order) = reader::begin_and_lock(context, order_id).await?;
     let failed = payment_rows::in_state(vec![order_id.to_owned()], PaymentState::RefundFailed);
     let failed = failed.filter(payment::Column::Id.eq(payment_id)).lock_exclusive().one(&tx).await?;
     let payment = failed.ok_or_else(|| OrderError::NoFailedRefund(order_id.to_owned()))?;
-    if let Some((order, row)) = order.zip(locked).filter(|_| payment.pays_order) {
-        mark_refunded(&mut tx, &Order { row, ..order }, now_ms).await?;
+    if payment.pays_order
+        && let Some(order) = order
+    {
+        mark_refunded(&mut tx, &order, now_ms).await?;
     }
     payment_rows::save(&tx, payment::Model { state: PaymentState::Repaid, updated_ms: now_ms, ..payment }).await?;
     tx.commit().await?;
@@ -131,8 +129,7 @@ pub(super) async fn execute(context: &OrderContext, mut commands: Vec<OrderTask>
     let tx = context.txn.begin().await?;
     let due = payment_rows::in_state(order_ids(&commands), PaymentState::RefundDue).all(&tx).await?;
     tx.rollback_and_confirm().await?;
-    let requests: Vec<_> = due.iter().map(|payment| refund_rest(context, payment)).collect();
-    let responses: Vec<_> = stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).collect().await;
+    let responses = gateway::send_all(due.iter().map(|payment| refund_rest(context, payment)).collect()).await;
     // The gateway's responses are recorded one at a time, which leaves the other database connections to buyers.
     let mut unfinished = Vec::new();
     for (response, payment) in responses.into_iter().zip(&due) {

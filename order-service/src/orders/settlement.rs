@@ -11,10 +11,9 @@ use shop_platform::gateway::{PaymentReport, PaymentStatus};
 use super::context::OrderContext;
 use super::error::OrderError;
 use super::pay::pay;
-use super::reader::{self, Order};
 use super::tables::PaymentState;
 use super::tables::payment::{ActiveModel, Model};
-use super::{payment_rows, refunds};
+use super::{payment_rows, reader, refunds};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -56,16 +55,13 @@ async fn record(
     report: &PaymentReport,
 ) -> Result<SettlementResult, OrderError> {
     let now_ms = context.clock.now_ms();
-    // The buyer may have removed a closed order.
-    let order = reader::read_all(&context.db, vec![order_id.to_owned()]).await?.pop();
-    let mut tx = context.txn.begin().await?;
-    let locked = reader::lock_all(&tx, vec![order_id.to_owned()]).await?.pop();
+    let (mut tx, order) = reader::begin_and_lock(context, order_id).await?;
     let stored = payment_rows::by_gateway_ids(std::slice::from_ref(&report.id)).lock_exclusive().one(&tx).await?;
-    let before = match (stored, &locked) {
+    let before = match (stored, &order) {
         (Some(payment), _) if payment.order_id == order_id => payment,
         // Somebody else has charged the buyer for our order, for example the gateway's staff.
         (None, Some(order)) if report.status == PaymentStatus::Charged => {
-            let payment = Model::started(order, report.id.clone(), String::new(), now_ms);
+            let payment = Model::started(&order.row, report.id.clone(), String::new(), now_ms);
             database::insert_all::<ActiveModel>(&tx, vec![payment.clone()]).await?;
             payment
         }
@@ -95,11 +91,11 @@ async fn record(
             "the gateway has refunded a repaid payment, so the buyer has the money twice"
         );
     }
-    match (after.state, order.zip(locked)) {
+    match (after.state, order) {
         (state, _) if state == before.state => {}
         (PaymentState::RefundDue, _) => tx.publish(events::task(events::REFUND_DUE, order_id))?,
-        (PaymentState::Refunded, Some((order, row))) if after.pays_order => {
-            refunds::mark_refunded(&mut tx, &Order { row, ..order }, now_ms).await?;
+        (PaymentState::Refunded, Some(order)) if after.pays_order => {
+            refunds::mark_refunded(&mut tx, &order, now_ms).await?;
         }
         _ => {}
     }

@@ -3,6 +3,7 @@
 
 mod stripe;
 
+use futures_util::{StreamExt, stream};
 use thiserror::Error;
 
 pub use self::stripe::{GatewayClient, WEBHOOK_SIGNATURE_HEADER};
@@ -10,7 +11,12 @@ use crate::signature::{Secret, SignatureError};
 
 /// The limit of concurrent requests for a batch of messages. Stripe allows about 25 requests a second for each endpoint, and
 /// buyers need their share.
-pub const MAX_CONCURRENT_REQUESTS: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
+
+/// Sends the requests for a batch of messages, a few at a time. Returns the responses in the order of the requests.
+pub async fn send_all<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
+    stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).collect().await
+}
 
 #[derive(Clone, Debug)]
 pub struct GatewayOptions {
