@@ -171,6 +171,13 @@ pub struct StockReleaseRequest {
     pub left_units: i64,
 }
 
+impl StockReleaseRequest {
+    /// Returns true if each purchase that this gate has admitted has reached the sale's row.
+    pub fn is_drained(self, sale: &sale::Model) -> bool {
+        self.revision == sale.revision && self.left_units >= sale.left_units
+    }
+}
+
 /// Counted from the rows, so that `sold + reserved + left = initial`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SaleStats {

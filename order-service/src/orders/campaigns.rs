@@ -94,8 +94,7 @@ impl SaleStore {
     /// admitted, because other orders could take their units.
     pub async fn release(&self, id: &str, gate: StockReleaseRequest) -> Result<Model, SaleError> {
         let (tx, before) = self.begin_change(id).await?;
-        let is_drained = gate.revision == before.revision && gate.left_units >= before.left_units;
-        if !before.holds_stock || !is_drained || !SaleStage::at(&before, self.clock.now_ms()).is_over() {
+        if !before.holds_stock || !gate.is_drained(&before) || !SaleStage::at(&before, self.clock.now_ms()).is_over() {
             return Ok(before);
         }
         commit_change(tx, &before, Model { holds_stock: false, ..before.clone() }).await

@@ -3,7 +3,7 @@
 //! may do this at once. Knows no buyers.
 
 use std::collections::HashMap;
-use std::mem::discriminant;
+use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use shop_platform::clock::Clock;
 use shop_platform::events;
 use shop_platform::sales::{GateStockSnapshotRequest, PURCHASES_GROUP, SaleStage, StockReleaseRequest, sale};
 use thiserror::Error;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -59,15 +60,38 @@ impl From<GateError> for ReconcileError {
 }
 
 /// The action that brings a gate up to date.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 enum ReconcileAction {
     Nothing,
     Update,
     Build,
-    /// The closed gate has given these units to nobody, and its other purchases have their orders.
-    Release {
-        left_units: i64,
-    },
+    /// The gate is closed, and its purchases have their orders.
+    Release(StockReleaseRequest),
+}
+
+impl ReconcileAction {
+    /// Returns true if the action calls the order service, which may take long.
+    fn is_slow(self) -> bool {
+        matches!(self, ReconcileAction::Build | ReconcileAction::Release(_))
+    }
+}
+
+/// Logs the errors of a loop, but not the same kind twice in a row.
+#[derive(Default)]
+struct ErrorLog {
+    last_kind: Option<(Discriminant<ReconcileError>, bool)>,
+}
+
+impl ErrorLog {
+    fn record(&mut self, result: Result<(), ReconcileError>) {
+        let kind = result.as_ref().err().map(|error| (discriminant(error), error.needs_operator()));
+        if kind != self.last_kind
+            && let Err(error) = result
+        {
+            tracing::warn!(%error, "cannot reconcile a gate; retrying");
+        }
+        self.last_kind = kind;
+    }
 }
 
 /// Compares a sale with its gate, which should be in this phase.
@@ -75,14 +99,11 @@ fn next_action(sale: &sale::Model, phase: GatePhase, gate: Option<&GateStatus>) 
     match gate {
         Some(gate) if gate.epoch >= sale.epoch => {
             let is_stale = (gate.revision, gate.phase) < (sale.revision, phase);
+            let release = StockReleaseRequest { revision: gate.revision, left_units: gate.left };
             if is_stale || gate.initial < sale.initial_units {
                 ReconcileAction::Update
-            } else if phase == GatePhase::Closed
-                && sale.holds_stock
-                && gate.revision == sale.revision
-                && gate.left >= sale.left_units
-            {
-                ReconcileAction::Release { left_units: gate.left }
+            } else if phase == GatePhase::Closed && sale.holds_stock && release.is_drained(sale) {
+                ReconcileAction::Release(release)
             } else {
                 ReconcileAction::Nothing
             }
@@ -123,12 +144,12 @@ impl GateReconciler {
 
     pub async fn run(&self, shutdown: CancellationToken) {
         let sales = Mutex::default();
-        // The other actions call the order service, which may take long. An update does not wait for them.
+        let slow_action_due = Notify::new();
         let all = async {
             tokio::join!(
                 self.refresh_sales(&sales),
-                self.reconcile_loop(&sales, |action| action == ReconcileAction::Update),
-                self.reconcile_loop(&sales, |action| action != ReconcileAction::Update)
+                self.update_gates(&sales, &slow_action_due),
+                self.apply_slow_actions(&sales, &slow_action_due)
             );
         };
         shutdown.run_until_cancelled(all).await;
@@ -144,20 +165,28 @@ impl GateReconciler {
         }
     }
 
-    /// Periodically applies the selected actions to every sale that needs one.
-    async fn reconcile_loop(&self, sales: &Mutex<Vec<sale::Model>>, is_selected: fn(ReconcileAction) -> bool) {
-        let mut last_error_kind = None;
+    /// Periodically compares the gates with the sales. It leaves slow actions to another loop, so that a sale opens on time.
+    async fn update_gates(&self, sales: &Mutex<Vec<sale::Model>>, slow_action_due: &Notify) {
+        let mut errors = ErrorLog::default();
+        let is_selected = |action: ReconcileAction| {
+            if action.is_slow() {
+                slow_action_due.notify_one();
+            }
+            !action.is_slow()
+        };
         loop {
             let known = lock(sales).clone();
-            let error = self.reconcile_all(&known, is_selected).await.err();
-            let kind = error.as_ref().map(|error| (discriminant(error), error.needs_operator()));
-            if kind != last_error_kind
-                && let Some(error) = error
-            {
-                tracing::warn!(%error, "cannot reconcile a gate; retrying");
-            }
-            last_error_kind = kind;
+            errors.record(self.reconcile_all(&known, is_selected).await);
             sleep(self.next_delay(&known)).await;
+        }
+    }
+
+    async fn apply_slow_actions(&self, sales: &Mutex<Vec<sale::Model>>, slow_action_due: &Notify) {
+        let mut errors = ErrorLog::default();
+        loop {
+            slow_action_due.notified().await;
+            let known = lock(sales).clone();
+            errors.record(self.reconcile_all(&known, ReconcileAction::is_slow).await);
         }
     }
 
@@ -165,7 +194,7 @@ impl GateReconciler {
     async fn reconcile_all(
         &self,
         sales: &[sale::Model],
-        is_selected: fn(ReconcileAction) -> bool,
+        is_selected: impl Fn(ReconcileAction) -> bool,
     ) -> Result<(), ReconcileError> {
         let statuses: Vec<_> = sales.iter().map(|sale| self.gate.status(&sale.id)).collect();
         let gates = join_all(statuses).await;
@@ -226,10 +255,8 @@ impl GateReconciler {
             ReconcileAction::Nothing => Ok(()),
             ReconcileAction::Update => Ok(self.gate.set(&sale.id, sale.revision, phase, sale.initial_units).await?),
             ReconcileAction::Build => self.build(sale).await,
-            ReconcileAction::Release { left_units } => {
-                self.order_client
-                    .release(&sale.id, StockReleaseRequest { revision: sale.revision, left_units })
-                    .await?;
+            ReconcileAction::Release(request) => {
+                self.order_client.release(&sale.id, request).await?;
                 Ok(())
             }
         }
