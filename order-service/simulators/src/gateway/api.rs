@@ -127,6 +127,18 @@ impl<T: DeserializeOwned> FromRequest<AppState> for ApiRequest<T> {
 }
 
 impl<T> ApiRequest<T> {
+    /// Commits work that has added an event, and wakes the sender of webhooks.
+    async fn commit_with_event(
+        &self,
+        app: &AppState,
+        tx: DatabaseTransaction,
+        result: Result<ApiResponse, LedgerError>,
+    ) -> ApiResult {
+        let response = self.commit(app, tx, result).await;
+        app.ledger.changed.notify_one();
+        response
+    }
+
     /// Commits the request's work together with its key. If the key was used before, undoes the work and returns that response.
     async fn commit(
         &self,
@@ -139,7 +151,7 @@ impl<T> ApiRequest<T> {
             result => result.unwrap_or_else(ApiResponse::from),
         };
         let Some(key) = &self.idempotency_key else {
-            app.ledger.commit(tx).await?;
+            tx.commit().await?;
             return Ok(response);
         };
         let status = response.0.as_u16().into();
@@ -150,7 +162,7 @@ impl<T> ApiRequest<T> {
             response: response.1.to_string(),
         };
         let Err(error) = database::insert_all::<idempotency_key::ActiveModel>(&tx, vec![row]).await else {
-            app.ledger.commit(tx).await?;
+            tx.commit().await?;
             return Ok(response);
         };
         tx.rollback().await?;
@@ -246,7 +258,7 @@ async fn confirm(State(app): State<AppState>, Path(id): Path<String>, request: A
     reject_if(&app, GatewayFault::RejectCharge)?;
     let tx = database::begin(&app.ledger.db).await?;
     let result = app.ledger.confirm(&tx, &id, return_url).await.map(|row| intent_response(&app, &row));
-    let response = request.commit(&app, tx, result).await;
+    let response = request.commit_with_event(&app, tx, result).await;
     hang_if(&app, GatewayFault::HangCharge).await;
     response
 }
@@ -264,7 +276,7 @@ async fn cancel(State(app): State<AppState>, Path(id): Path<String>, request: Ap
     reject_if(&app, GatewayFault::RejectCancellation)?;
     let tx = database::begin(&app.ledger.db).await?;
     let result = app.ledger.cancel(&tx, &id).await.map(|row| intent_response(&app, &row));
-    request.commit(&app, tx, result).await
+    request.commit_with_event(&app, tx, result).await
 }
 
 #[derive(Deserialize)]
@@ -280,7 +292,7 @@ async fn refund(State(app): State<AppState>, request: ApiRequest<RefundForm>) ->
     let status = if is_held { RefundStatus::Pending } else { RefundStatus::Succeeded };
     let tx = database::begin(&app.ledger.db).await?;
     let result = app.ledger.refund(&tx, &request.form.payment_intent, request.form.amount, status).await;
-    let response = request.commit(&app, tx, result.map(|row| ApiResponse::ok(objects::refund(&row)))).await;
+    let response = request.commit_with_event(&app, tx, result.map(|row| ApiResponse::ok(objects::refund(&row)))).await;
     hang_if(&app, GatewayFault::HangRefund).await;
     reject_if(&app, GatewayFault::HideRefund)?;
     response
