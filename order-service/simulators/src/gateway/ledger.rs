@@ -194,13 +194,15 @@ impl Ledger {
     ) -> Result<(), DbErr> {
         let id = new_id("evt");
         let now_ms = self.clock.now_ms();
+        let is_lost = self.faults.hits(GatewayFault::LoseWebhook);
         let row = event::Model {
             body: objects::event(&id, kind, object, now_ms).to_string(),
             id,
             kind: kind.to_owned(),
             intent_id: intent_id.to_owned(),
             created_ms: now_ms,
-            acknowledged_ms: self.faults.hits(GatewayFault::LoseWebhook).then_some(now_ms),
+            acknowledged_ms: is_lost.then_some(now_ms),
+            is_repeated: !is_lost && self.faults.hits(GatewayFault::RepeatWebhook),
             failed_attempts: 0,
             next_attempt_ms: now_ms,
         };

@@ -110,6 +110,8 @@ pub mod event {
         /// When the merchant accepted the webhook.
         #[sea_orm(indexed)]
         pub acknowledged_ms: Option<i64>,
+        /// A fault of the gateway: it sends this webhook twice.
+        pub is_repeated: bool,
         pub failed_attempts: i64,
         // It has no index, because PostgreSQL would choose that one and read all acknowledged events to find the due ones.
         pub next_attempt_ms: i64,

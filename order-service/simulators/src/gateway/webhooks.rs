@@ -98,7 +98,7 @@ impl WebhookSender {
         if faults.hits(GatewayFault::DelayWebhook) {
             sleep(WEBHOOK_DELAY).await;
         }
-        if faults.hits(GatewayFault::RepeatWebhook) {
+        if event.is_repeated {
             // The second call decides, as if the first one had no response.
             let _ignored = self.post(event).await;
         }

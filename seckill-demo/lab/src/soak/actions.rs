@@ -49,8 +49,7 @@ impl BuyerAction {
 
     pub(super) async fn perform(self, buyer: &ShopClient, order: &str) {
         let (orders, packets) = (buyer.at.orders, buyer.at.red_packets);
-        let path = format!("/orders/{order}");
-        let [cancel, refund] = ["cancel", "refund"].map(|step| format!("{path}/{step}"));
+        let cancel = format!("/orders/{order}/cancel");
         match self {
             Self::Pay => drop(buyer.pay(order).await),
             Self::Cancel => drop(buyer.post(orders, &cancel).await),
@@ -68,19 +67,24 @@ impl BuyerAction {
                 buyer.decide_on_page(order, true).await;
             }
             Self::Complain => pay_and_refund_a_part(buyer, order).await,
-            Self::Refund | Self::RefundInParts => {
-                if matches!(self, Self::Refund) {
-                    buyer.pay(order).await;
-                } else {
-                    pay_and_refund_a_part(buyer, order).await;
-                }
-                buyer.get(orders, &format!("{path}?wait=4")).await;
-                // Once the parcel is sent, only an operator can return the money.
-                if buyer.post(orders, &refund).await.is_none() {
-                    buyer.operate(Method::POST, orders, &format!("{path}/return"), &Value::Null).await;
-                }
+            Self::Refund => {
+                buyer.pay(order).await;
+                request_refund(buyer, order).await;
+            }
+            Self::RefundInParts => {
+                pay_and_refund_a_part(buyer, order).await;
+                request_refund(buyer, order).await;
             }
         }
+    }
+}
+
+async fn request_refund(buyer: &ShopClient, order: &str) {
+    let orders = buyer.at.orders;
+    buyer.get(orders, &format!("/orders/{order}?wait=4")).await;
+    // Once the parcel is sent, only an operator can return the money.
+    if buyer.post(orders, &format!("/orders/{order}/refund")).await.is_none() {
+        buyer.operate(Method::POST, orders, &format!("/orders/{order}/return"), &Value::Null).await;
     }
 }
 

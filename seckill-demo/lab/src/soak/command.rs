@@ -31,9 +31,13 @@ pub async fn execute(args: SoakArgs, shutdown: CancellationToken) -> Result<Exit
         let kept = temporary.keep();
         writeln!(out, "the tables and the log are kept in {}", kept.display())?;
     }
-    let SoakReport { kills, settled_in, results } = report?;
+    let SoakReport { kills, gateway_faults, settled_in, results } = report?;
     let kills: Vec<_> = kills.iter().map(|(part, times)| format!("{part} {times}")).collect();
-    writeln!(out, "killed: {}\nsettled after {:.0} s", kills.join(", "), settled_in.as_secs_f64())?;
+    writeln!(out, "killed: {}", kills.join(", "))?;
+    for (fault, times) in gateway_faults {
+        writeln!(out, "{fault}: {times}")?;
+    }
+    writeln!(out, "settled after {:.0} s", settled_in.as_secs_f64())?;
     writeln!(out, "{}", checker::report(&results))?;
     Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

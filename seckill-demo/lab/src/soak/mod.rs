@@ -7,6 +7,7 @@ pub mod checker;
 mod client;
 pub mod command;
 mod flash_sales;
+mod gateway_faults;
 mod kills;
 mod quiescence;
 pub mod snapshot;
@@ -19,7 +20,7 @@ use anyhow::{Result, bail};
 use seckill_demo::stack::database::DatabaseKind;
 use seckill_demo::stack::process::LogSink;
 use seckill_demo::stack::shop::until;
-use seckill_demo::stack::storage::ShopDatabases;
+use seckill_demo::stack::storage::{ShopDatabases, all_rows};
 use seckill_demo::stack::up::{BrokerNodeCount, ShopProcessStack, StackOptions, TimeToPay};
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +34,8 @@ const SECONDS_TO_PAY: u32 = 10;
 pub struct SoakReport {
     /// How often each part was killed, by name.
     pub kills: Vec<(String, usize)>,
+    /// How often each fault of the gateway has happened, by name.
+    pub gateway_faults: Vec<(&'static str, usize)>,
     /// How long the shop took to settle once the load had ended.
     pub settled_in: Duration,
     pub results: Vec<InvariantResult>,
@@ -93,7 +96,8 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
         };
         let databases = until("the tables of all services", open).await?;
         let (settled_in, results) = quiescence::settle(at, &databases, receipts, admitted, settle_timeout).await?;
-        anyhow::Ok(SoakReport { kills: kills?, settled_in, results })
+        let gateway_faults = gateway_faults::count(all_rows(&databases.gateway).await?);
+        anyhow::Ok(SoakReport { kills: kills?, gateway_faults, settled_in, results })
     };
     let report = tokio::select! {
         report = soaking => report,

@@ -16,10 +16,20 @@ fn soak(program: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> (Outp
     (output, String::from_utf8(text).unwrap())
 }
 
+/// Half a minute does not always have every fault of the gateway. Each soak must pass, and together they must have all faults.
 #[test]
 fn thirty_seconds_of_kills_lose_double_and_strand_nothing() {
+    const MAX_SOAKS: usize = 10;
     let program = shop_launcher("shop-lab").unwrap();
-    let (output, text) = soak(&program, &["--minutes", "0.5"], &[]);
-    assert!(output.status.success(), "{text}");
-    println!("{text}");
+    let mut unseen = vec!["declined payments: ", "failed refunds: ", "repeated webhooks: ", "reordered webhooks: "];
+    for _ in 0..MAX_SOAKS {
+        let (output, text) = soak(&program, &["--minutes", "0.5"], &[]);
+        assert!(output.status.success(), "{text}");
+        println!("{text}");
+        unseen.retain(|fault| text.lines().filter_map(|line| line.strip_prefix(fault)).all(|times| times == "0"));
+        if unseen.is_empty() {
+            return;
+        }
+    }
+    panic!("no soak had these faults: {unseen:?}");
 }
