@@ -417,7 +417,7 @@ pub(crate) async fn respond<V: Checker>(
     let span = trace::check_span(transaction_id, half.checked_times, &half.message);
     let group = half.half.group.clone();
     let request = CheckRequest { transaction_id, message: half.message, checked_times: half.checked_times };
-    let response = watched.on_checkback(transaction_id, checker.verdict(&group, request).instrument(span).await);
+    let response = watched.on_checkback(transaction_id, checker.check(&group, request).instrument(span).await);
     let verdict = response.verdict();
     counters.count_check(verdict);
     if verdict != Verdict::Unknown {

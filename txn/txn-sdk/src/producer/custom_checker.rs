@@ -59,10 +59,10 @@ impl CustomChecker {
         Self { check: Arc::new(check), check_timeout: CHECK_TIMEOUT }
     }
 
-    pub(crate) async fn verdict(&self, request: CheckRequest) -> CheckResponse {
+    pub(crate) async fn call(&self, request: CheckRequest) -> CheckResponse {
         let id = request.transaction_id;
         tokio::time::timeout(self.check_timeout, (self.check)(request)).await.unwrap_or_else(|_| {
-            tracing::warn!(%id, "checkback verdict is unknown: the service's own check took longer than {} ms", self.check_timeout.as_millis());
+            tracing::warn!(%id, "the service's own check took longer than {} ms, so the broker will ask again", self.check_timeout.as_millis());
             CheckResponse::Unavailable
         })
     }
@@ -151,8 +151,8 @@ mod tests {
     async fn a_check_that_hangs_counts_as_an_outage() {
         let hanging = CustomChecker::new(|_| std::future::pending::<Verdict>());
         let hanging = CustomChecker { check_timeout: Duration::from_millis(5), ..hanging };
-        assert_eq!(hanging.verdict(request()).await, CheckResponse::Unavailable);
+        assert_eq!(hanging.call(request()).await, CheckResponse::Unavailable);
         let committing = CustomChecker::new(|_| std::future::ready(Verdict::Commit));
-        assert_eq!(committing.verdict(request()).await, Verdict::Commit.into());
+        assert_eq!(committing.call(request()).await, Verdict::Commit.into());
     }
 }

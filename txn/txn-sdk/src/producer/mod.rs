@@ -73,7 +73,7 @@ pub trait HasChecker {
 
 /// Responds to checkbacks.
 pub trait Checker: Clone + Send + Sync + 'static {
-    fn verdict(&self, group: &str, request: CheckRequest) -> impl Future<Output = CheckResponse> + Send;
+    fn check(&self, group: &str, request: CheckRequest) -> impl Future<Output = CheckResponse> + Send;
 }
 
 impl<D: Database> HasChecker for D {
@@ -81,7 +81,7 @@ impl<D: Database> HasChecker for D {
 }
 
 impl Checker for MarkerStore {
-    async fn verdict(&self, group: &str, request: CheckRequest) -> CheckResponse {
+    async fn check(&self, group: &str, request: CheckRequest) -> CheckResponse {
         let (id, ours) = (request.transaction_id, self.database_name());
         let theirs = request.message.property(DATABASE_PROPERTY).filter(|theirs| *theirs != ours);
         let owner = MarkerGroupAndTopic { group, topic: &request.message.topic };
@@ -108,8 +108,8 @@ impl HasChecker for CustomChecker {
 }
 
 impl Checker for CustomChecker {
-    async fn verdict(&self, _group: &str, request: CheckRequest) -> CheckResponse {
-        Self::verdict(self, request).await
+    async fn check(&self, _group: &str, request: CheckRequest) -> CheckResponse {
+        self.call(request).await
     }
 }
 

@@ -30,11 +30,11 @@ impl ShardedChecker {
 }
 
 impl Checker for ShardedChecker {
-    async fn verdict(&self, group: &str, request: CheckRequest) -> CheckResponse {
+    async fn check(&self, group: &str, request: CheckRequest) -> CheckResponse {
         let id = request.transaction_id;
         let topic = request.message.topic.clone();
         let shard = &self.shards[self.index];
-        let response = Checker::verdict(shard, group, request).await;
+        let response = Checker::check(shard, group, request).await;
         if response.verdict() != Verdict::Rollback {
             return response;
         }
