@@ -2,16 +2,19 @@
 
 use std::collections::HashMap;
 
+use shop_simulators::gateway::CARD;
 use shop_simulators::gateway::tables::event;
+use shop_simulators::gateway::tables::intent::{self, IntentStatus};
 
-/// Returns each kind of fault with its count, from the gateway's events.
-pub(super) fn count(mut events: Vec<event::Model>) -> Vec<(&'static str, usize)> {
+/// Returns each kind of fault with its count, from the gateway's tables.
+pub(super) fn count(payments: &[intent::Model], mut events: Vec<event::Model>) -> Vec<(&'static str, usize)> {
     // Ids sort by their time.
     events.sort_by(|a, b| a.id.cmp(&b.id));
-    let of_kind = |kind: &str| events.iter().filter(|event| event.kind == kind).count();
+    // Buyers decline other methods themselves, on the gateway's page.
+    let cards = payments.iter().filter(|payment| payment.method == CARD);
     vec![
-        ("declined payments", of_kind("payment_intent.payment_failed")),
-        ("failed refunds", of_kind("refund.failed")),
+        ("declined payments", cards.filter(|card| card.status == IntentStatus::RequiresPaymentMethod).count()),
+        ("failed refunds", events.iter().filter(|event| event.kind == "refund.failed").count()),
         ("repeated webhooks", events.iter().filter(|event| event.is_repeated).count()),
         ("reordered webhooks", count_reordered(&events)),
     ]
