@@ -14,7 +14,7 @@ use shop_platform::events;
 use shop_platform::sales::{GateStockSnapshotRequest, PURCHASES_GROUP, SaleStage, StockReleaseRequest, sale};
 use thiserror::Error;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::gate::{GateBuildError, GateBuildLock, GateError, GatePhase, GateStatus, RedisStockGate};
@@ -184,7 +184,11 @@ impl GateReconciler {
     async fn apply_slow_actions(&self, sales: &Mutex<Vec<sale::Model>>, slow_action_due: &Notify) {
         let mut errors = ErrorLog::default();
         loop {
-            slow_action_due.notified().await;
+            if timeout(REFRESH_INTERVAL, slow_action_due.notified()).await.is_err() {
+                // Somebody else may have ended the last problem, and its next occurrence must be logged.
+                errors.record(Ok(()));
+                continue;
+            }
             let known = lock(sales).clone();
             errors.record(self.reconcile_all(&known, ReconcileAction::is_slow).await);
         }
