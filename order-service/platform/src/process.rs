@@ -41,13 +41,12 @@ pub fn fail(error: &anyhow::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Logs to standard error, and arms the crash points that `FAILPOINTS` names.
+/// Logs to standard error, and raises the limit of open files.
 pub fn start(log: &LogOptions) {
     log.init();
     if let Err(error) = rlimit::increase_nofile_limit(MAX_DESCRIPTORS) {
         tracing::warn!(%error, "the limit of open files could not be raised");
     }
-    txn_sdk::failpoints::arm();
 }
 
 /// Returns a token that the first SIGTERM, SIGINT or SIGHUP (a closed terminal) cancels.

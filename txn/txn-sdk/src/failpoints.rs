@@ -1,75 +1,15 @@
-//! Crash points of the protocol, for replays and crash tests. The process aborts exactly there.
+//! Crash points of the protocol, for replays and `mq crash-test`. They exist only with the feature `failpoints`.
 //!
-//! Built only with the feature `failpoints`, and then armed by the variable `FAILPOINTS` in the syntax of the crate
-//! `fail`: `txn-between-commit-and-end=return` dies at the first visit, `txn-after-half=5*off->return` at the sixth,
-//! `inbox-before-ack=10%return` at one visit in ten. `return` and `panic` both mean "abort here"; `sleep(ms)`, `pause`
-//! and `off` are as in `fail`.
+//! A service can add a point of its own, for example `txn_sdk::failpoints::reach("after-the-charge")`. The crash test then aborts
+//! the service there, too.
 
-/// The spots, in the order that a transaction and a delivery pass them.
-pub const POINTS: [&str; 22] = [
-    "txn-before-half",
-    "txn-half-sent",
-    "txn-after-half",
-    "txn-begun",
-    "txn-marked",
-    "txn-after-rows",
-    "txn-commit-sent",
-    "txn-between-commit-and-end",
-    "txn-end-sent",
-    "txn-after-end",
-    "check-received",
-    "check-decided",
-    "check-responded",
-    "inbox-before-row",
-    "inbox-after-row",
-    "inbox-after-effect",
-    "inbox-commit-sent",
-    "inbox-between-commit-and-end",
-    "inbox-before-ack",
-    "inbox-after-ack",
-    "outbox-after-half",
-    "outbox-between-commit-and-end",
-];
+pub use mq_process::failpoints::reach;
+#[cfg(feature = "failpoints")]
+use mq_process::failpoints::{abort, visit};
+pub(crate) use mq_process::failpoints::{is_armed, is_crash_test};
 
 /// Whether this program was built with crash points.
 pub const ARE_BUILT: bool = cfg!(feature = "failpoints");
-
-/// Arms the points that `FAILPOINTS` names, here and in every crate of this process that uses `fail`. Call it once, at
-/// the start of `main`. In a binary without the feature it only says that the variable has no effect.
-pub fn arm() {
-    #[cfg(feature = "failpoints")]
-    std::mem::forget(fail::FailScenario::setup());
-    #[cfg(not(feature = "failpoints"))]
-    if std::env::var_os("FAILPOINTS").is_some() {
-        tracing::warn!("FAILPOINTS is set, but this binary was built without crash points");
-    }
-}
-
-/// Aborts the process if this point is armed. Public, so that programs built on the SDK can have points of their own.
-#[cfg(feature = "failpoints")]
-pub fn reach(point: &'static str) {
-    let visit = || fail::fail_point!(point, |_| abort(point));
-    if mq_process::catch(visit).is_err() {
-        abort(point);
-    }
-}
-
-/// Does nothing in a binary without crash points.
-#[cfg(not(feature = "failpoints"))]
-#[inline]
-pub fn reach(_point: &'static str) {}
-
-/// Says whether the point is armed, to abort or to wait.
-#[cfg(feature = "failpoints")]
-pub(crate) fn is_armed(point: &str) -> bool {
-    fail::list().iter().any(|(name, _)| name == point)
-}
-
-#[cfg(not(feature = "failpoints"))]
-#[inline]
-pub(crate) const fn is_armed(_point: &str) -> bool {
-    false
-}
 
 /// Time for a request that was just handed over to leave the process.
 #[cfg(feature = "failpoints")]
@@ -105,11 +45,7 @@ pub(crate) fn during<F: Future>(_point: &'static str, work: F) -> F {
 /// Aborts the process a moment later if this point is armed. Returns whether it will.
 #[cfg(feature = "failpoints")]
 pub(crate) fn reach_soon(point: &'static str) -> bool {
-    let visit = || {
-        fail::fail_point!(point, |_| true);
-        false
-    };
-    let will_abort = mq_process::catch(visit).unwrap_or_else(|_| abort(point));
+    let will_abort = visit(point);
     if will_abort {
         std::thread::spawn(move || {
             std::thread::sleep(ABORT_DELAY);
@@ -123,12 +59,6 @@ pub(crate) fn reach_soon(point: &'static str) -> bool {
 #[inline]
 pub(crate) fn reach_soon(_point: &'static str) -> bool {
     false
-}
-
-#[cfg(feature = "failpoints")]
-fn abort(point: &str) -> ! {
-    eprintln!("crash point {point}: aborting");
-    std::process::abort();
 }
 
 #[cfg(all(test, feature = "failpoints"))]

@@ -1,8 +1,9 @@
-//! What every program needs of its process: panics that end it, tasks and blocking work. The feature `program`
-//! adds the log and child processes. Nothing here knows what a task or a child does.
+//! What every program needs of its process: panics that end it, crash points, tasks and blocking work. The feature
+//! `program` adds the log and child processes. Nothing here knows what a task or a child does.
 
 #[cfg(feature = "program")]
 mod child;
+pub mod failpoints;
 #[cfg(feature = "program")]
 pub mod log;
 mod panic;

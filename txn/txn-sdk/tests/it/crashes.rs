@@ -4,7 +4,7 @@
 use std::{process::Stdio, time::Duration};
 
 use mq_test_support::{equal, eventually};
-use txn_sdk::{Consumer, DeliveryResult, Inbox, Msg, TxnProducer, Verdict, failpoints};
+use txn_sdk::{Consumer, DeliveryResult, Inbox, Msg, TxnProducer, Verdict};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
@@ -50,7 +50,6 @@ async fn packets<D: TestDatabase>(database: D) -> DeliveryResult {
 /// The child's work. As an ordinary test, without its variables, it does nothing.
 async fn children<D: TestDatabase>(engine: DatabaseEngine) {
     let Ok(url) = std::env::var(URL) else { return };
-    failpoints::arm();
     let database = ScratchDatabase::at(engine, url).await.open::<D>().await;
     match std::env::var(BROKER) {
         Ok(name_servers) if std::env::var_os(USES_OUTBOX).is_some() => {

@@ -6,7 +6,7 @@ use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, PushConsumer, Recei
 use sqlx::postgres::{PgPool, PgPoolOptions};
 use sqlx::{Connection, PgConnection};
 use tokio::sync::mpsc;
-use txn_sdk::{Consumer, Inbox, Msg, Transaction, TxnProducer, failpoints};
+use txn_sdk::{Consumer, Inbox, Msg, Transaction, TxnProducer};
 
 use super::TOPIC;
 
@@ -27,7 +27,6 @@ pub(super) const USES_OUTBOX: &str = "PROOF_USES_OUTBOX";
 #[allow(clippy::disallowed_methods, reason = "this is a child process")]
 async fn child() {
     let Ok(role) = std::env::var(ROLE) else { return };
-    failpoints::arm();
     let variable = |name| std::env::var(name).unwrap();
     let database = PgPoolOptions::new().max_connections(4).connect(&variable(DATABASE)).await.unwrap();
     let end_of_parent = tokio::task::spawn_blocking(|| std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
