@@ -18,10 +18,12 @@ use super::availability::{self, CHECK_INTERVAL, LEAVE_AFTER};
 use super::registry::RunningConsumer;
 use super::{Consumer, DeliveryMode, DeliveryResult, SubscriptionTable, batch_queue::BatchQueue};
 use crate::database::DatabaseError;
-use crate::failpoints::reach_soon;
+use crate::failpoints::{is_crash_test, reach_soon};
 
 /// How often the waiting deliveries of lost queues are given up. A rebalance waits for them.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A crash test waits for the offsets several times for each crash.
+const CRASH_TEST_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// A postponed message counts against the client's concurrency. A consumer with shards takes this many more messages, so that
 /// those of a shard that is down leave room for the others.
 const MAX_POSTPONED_MESSAGES: usize = 4096;
@@ -244,6 +246,10 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
             .client_options(|options| {
                 options.security.clone_from(&self.options.security);
                 options.instance.clone_from(&self.options.instance);
+                if is_crash_test() {
+                    // A restarted process with the same name takes over its queue locks, which otherwise last a minute.
+                    options.instance.get_or_insert_with(|| format!("crash-test-{}", self.group));
+                }
                 options.supervisor = Some(self.options.supervisor.clone());
             })
             .group(self.group.as_str())
@@ -254,7 +260,8 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
                 options.batch = if self.options.is_ordered { max_batch } else { 1 };
                 options.max_reconsume_times = self.options.max_retries;
                 options.order_by_key = true;
-                options.commit_interval = self.options.offset_commit_interval;
+                options.commit_interval =
+                    if is_crash_test() { CRASH_TEST_COMMIT_INTERVAL } else { self.options.offset_commit_interval };
             });
         let handler = DeliveryForwarder(hand_over);
         let builder = if self.options.is_ordered { builder.orderly(handler) } else { builder.concurrent(handler) };

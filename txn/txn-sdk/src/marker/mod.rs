@@ -21,6 +21,7 @@ use crate::database::{
     Database, DatabaseError, Engine, Query, SdkPool, SqlCommitError, SqlTransaction, SqlTransactionPurpose,
 };
 use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerState};
+use crate::failpoints;
 use crate::id::{DatabaseId, TransactionId};
 use crate::metrics::CleanupLag;
 use crate::schema;
@@ -89,6 +90,9 @@ pub struct MarkerStore {
     /// The age below which no transaction gets a tombstone. With several primaries it is the deadline, because a tombstone
     /// aborts an open transaction on another node instead of waiting for its marker's lock. Otherwise it is zero.
     min_fence_age: Duration,
+    /// When the store was opened, in a crash test. That test runs one instance, so a checkback need not wait for the deadline of
+    /// an older transaction.
+    crash_test_start: Option<UnixMillis>,
     future_dated_ids: Arc<FutureDatedIds>,
     /// The checks in progress. Concurrent checks with the same id, `is_local` and deadline share one response.
     running_checks: Arc<RunningChecks<(TransactionId, bool, Duration)>>,
@@ -116,6 +120,7 @@ impl MarkerStore {
             database_id,
             options,
             min_fence_age,
+            crash_test_start: failpoints::is_crash_test().then(clock::now),
             future_dated_ids: Arc::default(),
             running_checks: Arc::new(RunningChecks::new()),
         })
@@ -292,7 +297,8 @@ impl MarkerStore {
     ) -> Result<Verdict, DatabaseError> {
         let (row, horizon) = self.read_marker(id, owner.group).await?;
         let now = clock::now();
-        let deadline = self.options.deadline.max(self.min_fence_age);
+        let has_crashed = self.crash_test_start.is_some_and(|start| id.born() < start);
+        let deadline = self.min_fence_age.max(if has_crashed { Duration::ZERO } else { self.options.deadline });
         let known_for = self.future_dated_ids.known_for(id, now, clock::instant());
         let input = CheckDecisionInput { row, horizon, born: id.born(), now, known_for, deadline, is_local };
         match decision::decide_check(&input) {

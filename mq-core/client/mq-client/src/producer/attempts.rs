@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_process::failpoints::reach;
 use mq_protocol::ByteString;
 use mq_protocol::body::MessageQueue;
 use mq_protocol::cluster::MOVING;
@@ -70,6 +71,7 @@ impl AttemptFailure {
 impl Producer {
     /// Sends the message once, without a response.
     pub(super) async fn write_oneway(&self, outgoing: &OutgoingMessage) -> Result<(), SendError> {
+        reach("send-before");
         let sent = async {
             let route = self.inner().routes.for_sending(&outgoing.header.topic).await?;
             let queue = self.choose(&route, SendTarget::Any, None)?;
@@ -88,7 +90,11 @@ impl Producer {
     ) -> Result<SendReceipt, SendError> {
         // A broker stores a reply even if it rejects it, so another try would store it again.
         let at_most_once = outgoing.code == request::SEND_REPLY_MESSAGE_V2;
-        self.send_with_retries(outgoing, target, at_most_once).await.map(|(receipt, _)| receipt)
+        // A crash test finds a plain send that should be part of a transaction at these two points.
+        reach("send-before");
+        let (receipt, _) = self.send_with_retries(outgoing, target, at_most_once).await?;
+        reach("send-after");
+        Ok(receipt)
     }
 
     /// Tries until the message is acknowledged or rejected for good, or the attempts or the time are used up. With
