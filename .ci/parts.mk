@@ -75,9 +75,9 @@ smoke_tests := \
 slow_tests := mq-server/nodes::several_names:: mq-broker/group::faults:: mq-broker/long_life:: $(addprefix mq-lab/,bench:: group::state:: replay::) \
 	mq-store/crash::what_was_acknowledged mq-store/damage::after_a_clean_restart
 
-# Those that `make test` leaves out of `basic_tests`. The examples are four more programs to compile, and one test needs a network
+# Those that `make test` leaves out of `basic_tests`. The examples are more programs to compile, and one test needs a network
 # namespace.
-non_basic_tests := $(strip $(part_tests) $(slow_tests) txn-sdk/examples:: $(addprefix mq-broker/,access_matrix:: group::) \
+non_basic_tests := $(strip $(part_tests) $(slow_tests) txn-sdk/examples:: txn-sdk/crash_test:: $(addprefix mq-broker/,access_matrix:: group::) \
 	mq-server/up::broker_advertises_its_routable)
 
 # The tests of other languages exist only with the feature `slow-tests`.

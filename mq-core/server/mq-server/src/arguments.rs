@@ -15,6 +15,7 @@ use crate::bench::BenchOptions;
 use crate::cert::CertCommand;
 use crate::cluster::ClusterDirectoryCommand;
 use crate::console::{ConsoleArguments, UpConsoleOptions};
+use crate::crash_test::CrashTestOptions;
 use crate::doctor::DoctorOptions;
 use crate::environment;
 use crate::nodes::MAX_BROKERS;
@@ -48,6 +49,8 @@ impl Arguments {
     pub fn init_log(&self) {
         match &self.command {
             Command::Store(command) if command.is_restore() => self.log.init_quiet(),
+            // Its brokers would warn about each crash of their client.
+            Command::CrashTest(_) => self.log.init_errors_only(),
             _ => self.log.init(),
         }
     }
@@ -81,6 +84,8 @@ pub(crate) enum Command {
     Cert(CertCommand),
     /// Shows what happened to a business key's messages, from the half message to each group's delivery, and why a step is missing.
     Explain(ExplainOptions),
+    /// Aborts a Rust service at each crash point that a script reaches, restarts it, delivers each message twice, and checks its data.
+    CrashTest(CrashTestOptions),
     /// Serves the management console for a running cluster, ours or Apache RocketMQ's. `mq up` has one of its own.
     Console(ConsoleArguments),
     /// Exits with 0 if a broker or a name server is alive or ready, and with 1 otherwise.

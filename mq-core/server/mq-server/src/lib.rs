@@ -8,6 +8,7 @@ mod broker_ports;
 mod cert;
 mod cluster;
 mod console;
+mod crash_test;
 mod credentials;
 mod dns;
 mod doctor;
@@ -51,6 +52,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
         Command::Completions { shell } => manual::print_completions(shell),
         Command::Manpages { directory } => manual::write_man_pages(&directory),
         Command::Explain(options) => block_on(admin::explain(&options)),
+        Command::CrashTest(options) => block_on(crash_test::run(&options)),
         Command::Console(options) => block_on(console::run(&options)),
         Command::Probe(options) => block_on(probe::run(&options)),
         Command::Doctor(options) => doctor::run(&options),

@@ -16,6 +16,8 @@ mod commits;
 #[cfg(feature = "server-tests")]
 mod connection_reuse;
 #[cfg(feature = "failpoints")]
+mod crash_test;
+#[cfg(feature = "failpoints")]
 mod crashes;
 mod databases;
 mod end_to_end;

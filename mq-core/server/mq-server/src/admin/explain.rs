@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use mq_admin::explain::Stage;
+use mq_admin::explain::{Explanation, Stage};
 use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
 
 use super::{CommonOptions, parse_duration, timeline, timestamp};
+use crate::output::OutputFormat;
 
 /// How often `--wait` polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -71,4 +72,9 @@ pub(crate) async fn explain(options: &ExplainOptions) -> Result<()> {
     );
     ensure!(!explanation.timeline.is_empty(), "nothing is known of {key}");
     Ok(())
+}
+
+/// Prints an explanation as `mq explain` does.
+pub(crate) fn print_timeline(explanation: &Explanation) -> Result<()> {
+    timeline::table(explanation).print(OutputFormat::Table)
 }

@@ -54,7 +54,7 @@ use serde::de::DeserializeOwned;
 use crate::credentials::{ClientSecurityFlags, with_credentials_hint};
 use crate::output::OutputFormat;
 pub(crate) use acls::{AclCommand, acl};
-pub(crate) use explain::{ExplainOptions, explain};
+pub(crate) use explain::{ExplainOptions, explain, print_timeline};
 pub(crate) use health::{ConsumerLag, lags};
 pub(crate) use output_table::OutputTable;
 pub(crate) use tier::{TierCommand, tier};

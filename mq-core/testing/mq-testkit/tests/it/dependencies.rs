@@ -58,6 +58,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "mq-admin",
             "mq-bench",
             "mq-console",
+            EMBEDDED,
         ],
     ),
     ("txn-sdk", &["mq-protocol", "mq-auth", "mq-process", "mq-client"]),
@@ -215,7 +216,7 @@ fn allowed(allowed_edges: &BTreeMap<&str, &[&str]>, edge: &DependencyEdge) -> bo
 }
 
 fn is_for_development(name: &str) -> bool {
-    [SUPPORT, EMBEDDED, TESTKIT].contains(&name) || name.ends_with("-lab")
+    [SUPPORT, TESTKIT].contains(&name) || name.ends_with("-lab")
 }
 
 /// Describes every edge from a shipped crate to the test kit or a lab crate. An indirect dependency has such an edge, too.
