@@ -1,4 +1,4 @@
-# The demo with its pages: docker compose -f docker/compose.yaml up, then open http://127.0.0.1:8080
+# The demo with its pages: docker compose up, then open http://127.0.0.1:8080
 #
 # The pages give every visitor the operator's token, so the ports are published on loopback only. compose.shop.yaml runs the shop with
 # a container for each service.
