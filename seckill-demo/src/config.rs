@@ -149,6 +149,8 @@ pub struct ReplayArgs {
 pub struct RivalArgs {
     #[arg(long)]
     pub send_in_transaction: bool,
+    #[arg(long)]
+    pub polled_outbox: bool,
     #[command(flatten)]
     pub gateway: GatewayArgs,
     #[command(flatten)]

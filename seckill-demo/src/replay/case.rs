@@ -18,9 +18,10 @@ use shop_simulators::gateway::CARD;
 use thiserror::Error;
 
 use super::outcome::{PRICE_MINOR, RedPacketAudit};
-use super::points::{ASYNC_FLUSH, CrashPoint, CrashTarget, NEVER_PAID, ShopVariant};
+use super::points::{AFTER_COMMIT, ASYNC_FLUSH, CrashKind, CrashPoint, CrashTarget, NEVER_PAID, ShopVariant};
 use super::processes::{CrashScenarioProcesses, PlannedCrash};
 use super::tables;
+use super::timeline::{OrderStep, read_steps};
 use crate::stack::api_client::ApiClient;
 use crate::stack::group::{REPLICAS, ReplicaGroup};
 use crate::stack::ports::PortAllocator;
@@ -32,6 +33,7 @@ use crate::stack::{catalogue, topics};
 
 /// The first check comes after a second, and then one every second.
 const FAST_CHECKS: &str = "transactionTimeOut=1000\ntransactionCheckInterval=1000\n";
+const SMALL_FILES: &str = "mappedFileSizeCommitLog=16777216\n";
 /// The interval is long, so that the power cut precedes the next flush on a slow machine too.
 const RARE_FLUSHES: &str = "flushDiskType=ASYNC_FLUSH\nflushIntervalCommitLog=600000\n";
 /// The services get the broker's check interval, and a short deadline for transactions that died.
@@ -44,8 +46,14 @@ const MAX_ATTEMPTS: u32 = 3;
 #[error("another replica was elected before the master reached its crash point")]
 struct EarlyElectionError;
 
+pub(super) struct CaseResult {
+    pub(super) audit: RedPacketAudit,
+    /// The steps of the order that has crashed between its commit and its verdict. Empty in all other cases.
+    pub(super) story: Vec<OrderStep>,
+}
+
 /// Runs the case in `dir` and counts.
-pub(super) async fn run(point: &CrashPoint, variant: ShopVariant, orders: usize, dir: &Path) -> Result<RedPacketAudit> {
+pub(super) async fn run(point: &CrashPoint, variant: ShopVariant, orders: usize, dir: &Path) -> Result<CaseResult> {
     for _ in 1..MAX_ATTEMPTS {
         match run_once(point, variant, orders, dir).await {
             Err(error) if error.is::<EarlyElectionError>() => tokio::fs::remove_dir_all(dir).await?,
@@ -55,9 +63,13 @@ pub(super) async fn run(point: &CrashPoint, variant: ShopVariant, orders: usize,
     run_once(point, variant, orders, dir).await
 }
 
-async fn run_once(point: &CrashPoint, variant: ShopVariant, orders: usize, dir: &Path) -> Result<RedPacketAudit> {
+async fn run_once(point: &CrashPoint, variant: ShopVariant, orders: usize, dir: &Path) -> Result<CaseResult> {
     let case = CrashScenarioRunner::new(point.target, variant, dir)?;
-    let outcome = Box::pin(case.run(point, orders)).await;
+    let outcome = if point.crash == CrashKind::LostDisk {
+        Box::pin(case.lose_disk(orders)).await
+    } else {
+        Box::pin(case.run(point, orders)).await
+    };
     outcome.with_context(|| format!("{variant:?}, {}: {}: see {}/log", point.target, point.name, dir.display()))
 }
 
@@ -90,18 +102,20 @@ impl CrashScenarioRunner {
         })
     }
 
-    async fn run(&self, point: &CrashPoint, orders: usize) -> Result<RedPacketAudit> {
+    async fn run(&self, point: &CrashPoint, orders: usize) -> Result<CaseResult> {
         let settings = [FAST_CHECKS, if point.name == ASYNC_FLUSH { RARE_FLUSHES } else { "" }].concat();
-        let mut processes = Box::pin(self.start(self.plan_crash(point)?, &settings)).await?;
+        let mut processes = Box::pin(self.start(Some(self.plan_crash(point)?), &settings)).await?;
+        let mut crashed_order = None;
         if self.variant == ShopVariant::Transactional {
-            self.drive_shop(point, orders).await?;
+            self.start_consumer(&mut processes).await?;
+            crashed_order = Some(self.drive_shop(point, orders).await?);
         } else {
             for number in 0..orders {
                 self.pay_rival(number).await?;
             }
             // The consumer starts after all payments. Otherwise a broker's crash could cause redeliveries, or the
             // consumer could read a message before the power cut loses it.
-            processes.start(self.programs.rival_red_packets(), ReadinessProbe::Http(self.at.red_packets)).await?;
+            self.start_consumer(&mut processes).await?;
         }
         if let Err(error) = processes.wait_for_restart().await {
             if let Some(group) = &self.group {
@@ -110,9 +124,45 @@ impl CrashScenarioRunner {
             return Err(error);
         }
         self.wait_until_drained(red_packets::GROUP).await?;
+        let mut story = Vec::new();
+        if point.name == AFTER_COMMIT
+            && let Some(order_id) = crashed_order
+        {
+            let admin = self.admin()?;
+            story = retry("the order's timeline", || read_steps(&admin, &order_id)).await?;
+            admin.client().close();
+        }
         let audit = tables::audit(&self.programs).await?;
         processes.stop().await?;
-        Ok(audit)
+        Ok(CaseResult { audit, story })
+    }
+
+    /// Pays all orders while the consumer is down. The broker then loses its disk, and the consumer reads what is left.
+    async fn lose_disk(&self, orders: usize) -> Result<CaseResult> {
+        let mut processes = Box::pin(self.start(None, FAST_CHECKS)).await?;
+        for number in 0..orders {
+            if self.variant == ShopVariant::Transactional {
+                self.wait_for_stage(&self.pay_shop().await?, events::ORDER_EVENTS, Stage::Visible).await?;
+            } else {
+                self.pay_rival(number).await?;
+            }
+        }
+        if let Some(group) = &self.group {
+            ensure!(group.master().await?.name == REPLICAS[0], EarlyElectionError);
+        }
+        processes.kill(if self.group.is_some() { REPLICAS[0] } else { "broker" }).await?;
+        tokio::fs::remove_dir_all(self.programs.file("store")).await?;
+        if let Some(group) = &self.group {
+            group.successor_of(REPLICAS[0]).await?;
+        } else {
+            processes.start(self.programs.broker(SMALL_FILES)?, self.at.broker_probe()).await?;
+            topics::create(self.at.name_server, &events::TOPICS).await?;
+        }
+        self.start_consumer(&mut processes).await?;
+        self.wait_until_drained(red_packets::GROUP).await?;
+        let audit = tables::audit(&self.programs).await?;
+        processes.stop().await?;
+        Ok(CaseResult { audit, story: Vec::new() })
     }
 
     fn plan_crash(&self, point: &CrashPoint) -> Result<PlannedCrash> {
@@ -131,10 +181,10 @@ impl CrashScenarioRunner {
         Ok(PlannedCrash { victim, failpoints, while_down })
     }
 
-    /// Starts all processes but a rival's consumer. `settings` are lines of a `broker.conf`.
-    pub(super) async fn start(&self, crash: PlannedCrash, settings: &str) -> Result<CrashScenarioProcesses> {
+    /// Starts all processes but the consumer. `settings` are lines of a `broker.conf`.
+    pub(super) async fn start(&self, crash: Option<PlannedCrash>, settings: &str) -> Result<CrashScenarioProcesses> {
         let Self { programs, at, .. } = self;
-        let settings = format!("mappedFileSizeCommitLog=16777216\n{settings}");
+        let settings = [SMALL_FILES, settings].concat();
         let mut processes = CrashScenarioProcesses::new(crash, self.log.clone());
         processes.start(programs.gateway(), ReadinessProbe::Http(at.gateway)).await?;
         if let Some(group) = &self.group {
@@ -147,20 +197,35 @@ impl CrashScenarioRunner {
         }
         if self.variant == ShopVariant::Transactional {
             topics::create(at.name_server, &events::TOPICS).await?;
-            processes.start(with_fast_checks(programs.red_packets()), ReadinessProbe::Http(at.red_packets)).await?;
             processes.start(with_fast_checks(programs.orders()), ReadinessProbe::Http(at.orders)).await?;
             catalogue::fill(at.orders).await?;
         } else {
             topics::create(at.name_server, &[events::ORDER_EVENTS]).await?;
-            let flag = (self.variant == ShopVariant::SendInTransaction).then_some("--send-in-transaction");
-            processes.start(programs.rival_orders().args(flag), ReadinessProbe::Http(at.orders)).await?;
+            processes.start(programs.rival_orders().args(self.rival_flag()), ReadinessProbe::Http(at.orders)).await?;
         }
         Ok(processes)
     }
 
+    pub(super) async fn start_consumer(&self, processes: &mut CrashScenarioProcesses) -> Result<()> {
+        let program = if self.variant == ShopVariant::Transactional {
+            with_fast_checks(self.programs.red_packets())
+        } else {
+            self.programs.rival_red_packets().args(self.rival_flag())
+        };
+        processes.start(program, ReadinessProbe::Http(self.at.red_packets)).await
+    }
+
+    fn rival_flag(&self) -> Option<&'static str> {
+        match self.variant {
+            ShopVariant::SendInTransaction => Some("--send-in-transaction"),
+            ShopVariant::PolledOutbox => Some("--polled-outbox"),
+            ShopVariant::CommitThenSend | ShopVariant::Transactional => None,
+        }
+    }
+
     /// Places and pays the orders. A failpoint fires after a fixed number of passes, so the first order's messages must
-    /// all be stored before the second order begins.
-    async fn drive_shop(&self, point: &CrashPoint, orders: usize) -> Result<()> {
+    /// all be stored before the second order begins. Returns the id of the second order.
+    async fn drive_shop(&self, point: &CrashPoint, orders: usize) -> Result<String> {
         let first = self.pay_shop().await?;
         self.wait_for_stage(&first, events::PACKET_DUE, Stage::Delayed).await?;
         let second = self.pay_shop().await?;
@@ -174,7 +239,7 @@ impl CrashScenarioRunner {
             self.pay_shop().await?;
         }
         self.wait_for_packets().await;
-        Ok(())
+        Ok(second)
     }
 
     async fn pay_rival(&self, number: usize) -> Result<()> {
@@ -183,7 +248,9 @@ impl CrashScenarioRunner {
         let gateway = self.gateway()?;
         let charge = || async { anyhow::Ok(gateway.confirm(&gateway.create(new, &order_id).await?, None).await?) };
         retry("the charge", charge).await?;
-        self.wait_for_webhooks().await
+        self.wait_for_webhooks().await?;
+        let waiting = || tables::numbers(&self.programs, "orders", "SELECT count(*) FROM outbox");
+        until("the outbox to be empty", || async { (waiting().await.ok()? == [0]).then_some(()) }).await
     }
 
     /// The buyer repeats requests that fail. The verdict of the previous payment is sent after its webhook has returned, so

@@ -6,8 +6,6 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use futures_util::FutureExt;
-use mq_admin::Admin;
-use mq_admin::explain::{Explanation, Stage};
 use mq_client::ReceivedMessage;
 use order_service::{points, red_packets};
 use serde::Serialize;
@@ -19,6 +17,7 @@ use super::outcome::{Claim, PACKET_MINOR, PRICE_MINOR, new_table};
 use super::points::{CrashTarget, ShopVariant};
 use super::processes::PlannedCrash;
 use super::tables;
+use super::timeline::{OrderStep, read_steps};
 use crate::stack::ready::ReadinessProbe;
 use crate::stack::shop::{retry, until};
 
@@ -34,13 +33,6 @@ pub(super) struct CommitOrderReport {
     steps: Vec<OrderStep>,
 }
 
-#[derive(Debug, Serialize)]
-struct OrderStep {
-    after_ms: i64,
-    event: String,
-    what: String,
-}
-
 impl fmt::Display for CommitOrderReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
@@ -51,7 +43,7 @@ impl fmt::Display for CommitOrderReport {
         self.claims.iter().try_for_each(|claim| writeln!(f, "{claim}"))?;
         let mut table = new_table();
         table.set_header(["ms", "event", "this order, step by step"]);
-        for OrderStep { after_ms, event, what } in &self.steps {
+        for OrderStep { after_ms, event, what, .. } in &self.steps {
             table.add_row([&after_ms.to_string(), event, what]);
         }
         write!(f, "{table}")
@@ -62,7 +54,8 @@ pub(super) async fn refunded_before_paid(data: &Path) -> Result<CommitOrderRepor
     let case = CrashScenarioRunner::new(CrashTarget::Producer, ShopVariant::Transactional, &data.join("refund"))?;
     let while_down = async { anyhow::Ok(()) }.boxed();
     let crash = PlannedCrash { victim: "orders", failpoints: LOST_VERDICT.to_owned(), while_down };
-    let mut processes = Box::pin(case.start(crash, NO_CHECKS)).await?;
+    let mut processes = Box::pin(case.start(Some(crash), NO_CHECKS)).await?;
+    case.start_consumer(&mut processes).await?;
     processes.start(case.programs.points(), ReadinessProbe::Http(case.at.points)).await?;
     let order = case.pay_shop().await?;
     processes.wait_for_restart().await?;
@@ -106,19 +99,4 @@ async fn check(case: &CrashScenarioRunner, events: &[ReceivedMessage]) -> Result
             text: format!("one red packet was issued, and its cents returned to the shop: {returned:?}"),
         },
     ])
-}
-
-async fn read_steps(admin: &Admin, order: &str) -> Result<Vec<OrderStep>> {
-    let Explanation { mut timeline, tags, .. } = admin.explain(order, Some(ORDER_EVENTS)).await?;
-    timeline.retain(|step| matches!(step.stage, Stage::Half | Stage::Check | Stage::Verdict | Stage::Inbox));
-    let start_ms = timeline.first().map_or(0, |step| step.at.0);
-    let steps = timeline.into_iter().map(|step| {
-        let event = tags.get(&step.message).cloned().unwrap_or_default();
-        let what = match step.stage {
-            Stage::Half => "stored as a half message, which no consumer sees".to_owned(),
-            _ => step.effect.unwrap_or(step.what),
-        };
-        OrderStep { after_ms: step.at.0 - start_ms, event, what }
-    });
-    Ok(steps.collect())
 }

@@ -9,6 +9,7 @@ mod points;
 mod processes;
 pub mod rivals;
 mod tables;
+mod timeline;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -61,10 +62,12 @@ pub async fn paid_no_red_packet(
         }
     }
     progress(&rows);
+    let mut story = Vec::new();
     while let Some(result) = cases.join_next().await {
         let (index, column, outcome) = result??;
-        rows[index].results[column].audit = Some(outcome);
+        rows[index].results[column].audit = Some(outcome.audit);
+        story.extend(outcome.story);
         progress(&rows);
     }
-    Ok(CrashReplayReport::new(options.orders, rows))
+    Ok(CrashReplayReport::new(options.orders, story, rows))
 }

@@ -4,24 +4,27 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use comfy_table::{ContentArrangement, Table, presets};
+use mq_admin::explain::Stage;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::points::{
-    AFTER_COMMIT, ASYNC_FLUSH, BEFORE_ACK, CrashKind, CrashPoint, CrashTarget, NEVER_PAID, ShopVariant,
+    AFTER_COMMIT, ASYNC_FLUSH, BEFORE_ACK, CrashKind, CrashPoint, CrashTarget, NEVER_PAID, NO_REPLICAS, ShopVariant,
 };
+use super::timeline::OrderStep;
 
 /// The price of each order.
 pub(super) const PRICE_MINOR: i64 = 8_800;
 pub(super) const PACKET_MINOR: i64 = PRICE_MINOR / 100;
 const MAX_COLUMNS: u16 = 100;
 
-/// The harm that a rival must show at a point. Otherwise the crash or the audit does not work, and a clean result proves nothing.
-const CONTROLS: [(&str, ShopVariant, &str); 4] = [
+/// The harm that a variant must show at a point. Otherwise the crash or the audit does not work, and a clean result proves nothing.
+const CONTROLS: [(&str, ShopVariant, &str); 5] = [
     (NEVER_PAID, ShopVariant::SendInTransaction, "invented"),
     (AFTER_COMMIT, ShopVariant::CommitThenSend, "lost"),
     (ASYNC_FLUSH, ShopVariant::SendInTransaction, "lost"),
-    (BEFORE_ACK, ShopVariant::WorkThenAck, "doubled"),
+    (BEFORE_ACK, ShopVariant::CommitThenSend, "doubled"),
+    (NO_REPLICAS, ShopVariant::Transactional, "lost"),
 ];
 
 /// Compares the money in red packets with the gateway's charges.
@@ -76,7 +79,7 @@ pub struct CrashPointComparison {
 impl CrashPointComparison {
     #[must_use]
     pub fn new(point: &CrashPoint) -> Self {
-        let variants = ShopVariant::ALL.into_iter().filter(|variant| point.failpoint(*variant).is_some());
+        let variants = ShopVariant::ALL.into_iter().filter(|variant| point.applies_to(*variant));
         let results = variants.map(|variant| VariantResult { variant, audit: None }).collect();
         Self { target: point.target, point: point.name, crash: point.crash, results }
     }
@@ -86,7 +89,11 @@ impl CrashPointComparison {
     }
 
     fn title(&self) -> String {
-        let how = if self.crash == CrashKind::PowerCut { ", power cut" } else { "" };
+        let how = match self.crash {
+            CrashKind::Kill => "",
+            CrashKind::PowerCut => ", power cut",
+            CrashKind::LostDisk => ", lost disk",
+        };
         format!("{}: {}{how}", self.target, self.point)
     }
 }
@@ -106,12 +113,14 @@ impl fmt::Display for Claim {
 #[derive(Clone, Debug, Serialize)]
 pub struct CrashReplayReport {
     orders_per_point: usize,
+    /// The steps of the order that has crashed between its commit and its verdict, if that point was replayed.
+    story: Vec<OrderStep>,
     rows: Vec<CrashPointComparison>,
     pub(super) claims: Vec<Claim>,
 }
 
 impl CrashReplayReport {
-    pub(super) fn new(orders_per_point: usize, rows: Vec<CrashPointComparison>) -> Self {
+    pub(super) fn new(orders_per_point: usize, story: Vec<OrderStep>, rows: Vec<CrashPointComparison>) -> Self {
         let shows = |row: &CrashPointComparison, variant: ShopVariant, harm: &str| {
             row.audit(variant).is_some_and(|audit| audit.harms().any(|(name, _)| name == harm))
         };
@@ -123,10 +132,47 @@ impl CrashReplayReport {
             }
         }
         for harm in ["lost", "doubled", "invented"] {
-            let holds = !rows.iter().any(|row| shows(row, ShopVariant::Transactional, harm));
-            claims.push(Claim { holds, text: format!("Checkback {harm} nothing") });
+            let is_expected = |row: &CrashPointComparison| harm == "lost" && row.point == NO_REPLICAS;
+            let holds = rows.iter().all(|row| is_expected(row) || !shows(row, ShopVariant::Transactional, harm));
+            let other = if rows.iter().any(is_expected) { " else" } else { "" };
+            claims.push(Claim { holds, text: format!("Checkback {harm} nothing{other}") });
         }
-        Self { orders_per_point, rows, claims }
+        Self { orders_per_point, story, rows, claims }
+    }
+
+    /// Follows one order through the crash that gives the replay its name.
+    fn write_story(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let row = self.rows.iter().find(|row| row.point == AFTER_COMMIT);
+        let Some(usual) = row.and_then(|row| row.audit(ShopVariant::CommitThenSend)) else { return Ok(()) };
+        writeln!(f, "\nThe usual code commits the payment, and dies before it sends the event PAID.")?;
+        writeln!(
+            f,
+            "The order is paid, and the red packet service never hears of it: {}.",
+            usual.cell().replace('\n', ", ")
+        )?;
+        let mut table = new_table();
+        table.load_preset(presets::NOTHING);
+        for OrderStep { after_ms, stage, what, .. } in &self.story {
+            let time = format!("{after_ms} ms");
+            match stage {
+                Stage::Half => {
+                    table.add_row([time.as_str(), "half message", what]);
+                    // The crash point lies after the commit. Neither the database nor the broker has the time of these steps.
+                    table.add_row(["", "commit", "the database commits the payment with a marker row"]);
+                    table.add_row(["", "crash", "the order service dies before it sends the verdict, and restarts"]);
+                }
+                Stage::Check => _ = table.add_row([time.as_str(), "checkback", what]),
+                Stage::Verdict => _ = table.add_row([time.as_str(), "OP record", what]),
+                _ => _ = table.add_row([time.as_str(), "delivery", what]),
+            }
+        }
+        writeln!(f, "\nWith Checkback, the same crash only delays the packet:\n{}", table.trim_fmt())
+    }
+
+    /// Counts the crash points at which a variant has no wrong cent, and those that it has.
+    fn score(&self, variant: ShopVariant) -> (usize, usize) {
+        let audits: Vec<_> = self.rows.iter().filter_map(|row| row.audit(variant)).collect();
+        (audits.iter().filter(|audit| audit.harms().next().is_none()).count(), audits.len())
     }
 }
 
@@ -139,12 +185,20 @@ impl fmt::Display for CrashReplayReport {
             let cells = ShopVariant::ALL.map(|variant| row.audit(variant).map_or("-".to_owned(), RedPacketAudit::cell));
             table.add_row([row.title()].into_iter().chain(cells));
         }
+        let scores =
+            ShopVariant::ALL.map(|variant| self.score(variant)).map(|(right, all)| format!("{right} of {all}"));
+        table.add_row(["right".to_owned()].into_iter().chain(scores));
         let orders = self.orders_per_point;
         writeln!(
             f,
             "Paid, but no red packet: {orders} orders earn {PACKET_MINOR} cents each. A process dies during the second."
         )?;
-        writeln!(f, "The rivals retry each send until the broker acknowledges it.\n{table}")?;
+        self.write_story(f)?;
+        writeln!(
+            f,
+            "\nThe rivals retry each send until the broker acknowledges it. A dash means that a design has no such"
+        )?;
+        writeln!(f, "step, such as a half message or an inbox row. The numbers are cents.\n{table}")?;
         self.claims.iter().try_for_each(|claim| writeln!(f, "{claim}"))
     }
 }
@@ -166,10 +220,11 @@ mod tests {
 
     fn report(rivals: RedPacketAudit, ours: RedPacketAudit) -> CrashReplayReport {
         let mut rows: Vec<_> = POINTS.iter().map(CrashPointComparison::new).collect();
+        rows.retain(|row| row.point != NO_REPLICAS);
         for result in rows.iter_mut().flat_map(|row| &mut row.results) {
             result.audit = Some(if result.variant == ShopVariant::Transactional { ours } else { rivals });
         }
-        CrashReplayReport::new(3, rows)
+        CrashReplayReport::new(3, Vec::new(), rows)
     }
 
     #[test]

@@ -5,30 +5,30 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::CrashKind::{Kill, PowerCut};
+use self::CrashKind::{Kill, LostDisk, PowerCut};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ShopVariant {
-    /// The producer commits, and then sends with retries.
+    /// The producer commits, and then sends with retries. The consumer works, and then acknowledges.
     CommitThenSend,
-    /// The producer sends with retries, and then commits.
+    /// The producer sends with retries, and then commits. The consumer works, and then acknowledges.
     SendInTransaction,
-    /// The consumer works, and then acknowledges.
-    WorkThenAck,
+    /// The producer writes an outbox table, which it polls. The consumer's table has a unique key.
+    PolledOutbox,
     /// Uses transactional messages and the inbox.
     Transactional,
 }
 
 impl ShopVariant {
-    pub const ALL: [Self; 4] = [Self::CommitThenSend, Self::SendInTransaction, Self::WorkThenAck, Self::Transactional];
+    pub const ALL: [Self; 4] = [Self::CommitThenSend, Self::SendInTransaction, Self::PolledOutbox, Self::Transactional];
 
     #[must_use]
     pub fn title(self) -> &'static str {
         match self {
             Self::CommitThenSend => "commit, then send",
             Self::SendInTransaction => "send, then commit",
-            Self::WorkThenAck => "work, then ack",
+            Self::PolledOutbox => "outbox, unique key",
             Self::Transactional => "Checkback",
         }
     }
@@ -52,6 +52,8 @@ pub enum CrashKind {
     Kill,
     /// Drops every byte above the durable mark first.
     PowerCut,
+    /// The broker is killed and its store is deleted, before the consumer has read the messages.
+    LostDisk,
 }
 
 impl fmt::Display for CrashTarget {
@@ -73,7 +75,8 @@ pub struct CrashPoint {
     pub crash: CrashKind,
     /// The rivals pass their failpoint once for each order. `None` if they have no such point.
     rival: Option<&'static str>,
-    transactional: Failpoint,
+    /// `None` for a lost disk, which needs no failpoint.
+    transactional: Option<Failpoint>,
 }
 
 /// A failpoint that is passed `passes` times and then ends the process.
@@ -84,19 +87,17 @@ struct Failpoint {
 }
 
 impl CrashPoint {
-    /// Returns the value of `FAILPOINTS` for the process that dies, or `None` if the variant has no such point.
+    /// Returns false if the variant has no such step, for example no half message.
     #[must_use]
-    pub fn failpoint(&self, variant: ShopVariant) -> Option<String> {
-        let is_on_its_side = (variant == ShopVariant::WorkThenAck) == (self.target == CrashTarget::Consumer);
-        let Failpoint { name, passes } = match variant {
-            ShopVariant::Transactional => self.transactional,
-            _ if is_on_its_side => second_order(self.rival?),
-            _ => return None,
-        };
-        let how = match self.crash {
-            Kill => "kill",
-            PowerCut => "power-cut",
-        };
+    pub fn applies_to(&self, variant: ShopVariant) -> bool {
+        self.crash == LostDisk || self.failpoint(variant).is_some()
+    }
+
+    /// Returns the value of `FAILPOINTS` for the process that dies, or `None` if the variant has no such failpoint.
+    pub(super) fn failpoint(&self, variant: ShopVariant) -> Option<String> {
+        let Failpoint { name, passes } =
+            if variant == ShopVariant::Transactional { self.transactional? } else { second_order(self.rival?) };
+        let how = if self.crash == PowerCut { "power-cut" } else { "kill" };
         Some(format!("{name}={passes}*off->return({how})"))
     }
 }
@@ -118,21 +119,31 @@ const fn second_verdict(name: &'static str) -> Failpoint {
 }
 
 const fn producer(name: &'static str, rival: Option<&'static str>, failpoint: &'static str) -> CrashPoint {
-    CrashPoint { target: CrashTarget::Producer, name, crash: Kill, rival, transactional: second_payment(failpoint) }
+    CrashPoint {
+        target: CrashTarget::Producer,
+        name,
+        crash: Kill,
+        rival,
+        transactional: Some(second_payment(failpoint)),
+    }
 }
 
 /// The broker appends and flushes each half message and each verdict, so the tenth append commits the second payment.
 const fn store(name: &'static str, crash: CrashKind, failpoint: &'static str) -> CrashPoint {
-    let transactional = Failpoint { name: failpoint, passes: 9 };
+    let transactional = Some(Failpoint { name: failpoint, passes: 9 });
     CrashPoint { target: CrashTarget::Broker, name, crash, rival: Some(failpoint), transactional }
 }
 
 const fn verdict(target: CrashTarget, name: &'static str, crash: CrashKind, failpoint: &'static str) -> CrashPoint {
-    CrashPoint { target, name, crash, rival: None, transactional: second_verdict(failpoint) }
+    CrashPoint { target, name, crash, rival: None, transactional: Some(second_verdict(failpoint)) }
 }
 
 const fn consumer(name: &'static str, rival: Option<&'static str>, failpoint: &'static str) -> CrashPoint {
-    CrashPoint { target: CrashTarget::Consumer, name, crash: Kill, rival, transactional: second_order(failpoint) }
+    CrashPoint { target: CrashTarget::Consumer, name, crash: Kill, rival, transactional: Some(second_order(failpoint)) }
+}
+
+const fn lost_disk(target: CrashTarget, name: &'static str) -> CrashPoint {
+    CrashPoint { target, name, crash: LostDisk, rival: None, transactional: None }
 }
 
 /// The gateway refunds the charge while the order service is down, so the order is never paid.
@@ -140,6 +151,8 @@ pub(super) const NEVER_PAID: &str = "before commit, never paid";
 pub(super) const AFTER_COMMIT: &str = "between commit and send";
 /// The broker has acknowledged the first order's plain message, and has not flushed it.
 pub(super) const ASYNC_FLUSH: &str = "under ASYNC_FLUSH";
+/// The lost disk has the only copy of the messages, so every variant loses them.
+pub(super) const NO_REPLICAS: &str = "no replicas";
 pub(super) const BEFORE_ACK: &str = "before the acknowledgement";
 
 /// Sorted by the steps of a payment.
@@ -161,6 +174,8 @@ pub const POINTS: &[CrashPoint] = &[
     verdict(CrashTarget::Broker, "torn commit", PowerCut, "store-torn-group"),
     // The master has acknowledged the half message, and dies before it stores the commit that it has just received.
     verdict(CrashTarget::Master, "between half message and commit", Kill, "end-parsed"),
+    lost_disk(CrashTarget::Broker, NO_REPLICAS),
+    lost_disk(CrashTarget::Master, "three replicas"),
     consumer("before the work", Some("rival-before-work"), "inbox-before-row"),
     consumer("after the inbox row", None, "inbox-after-row"),
     consumer(BEFORE_ACK, Some("rival-before-ack"), "inbox-before-ack"),

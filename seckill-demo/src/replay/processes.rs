@@ -29,8 +29,8 @@ pub(super) struct CrashScenarioProcesses {
 }
 
 impl CrashScenarioProcesses {
-    pub(super) fn new(crash: PlannedCrash, log: LogSink) -> Self {
-        Self { crash: Some(crash), log, running: Vec::new(), restarted: None }
+    pub(super) fn new(crash: Option<PlannedCrash>, log: LogSink) -> Self {
+        Self { crash, log, running: Vec::new(), restarted: None }
     }
 
     /// Starts a program and waits until it is ready.
@@ -62,6 +62,12 @@ impl CrashScenarioProcesses {
         let process = restarted??;
         self.running.insert(if process.name == "broker" { 0 } else { self.running.len() }, process);
         Ok(())
+    }
+
+    /// Kills a running program with SIGKILL.
+    pub(super) async fn kill(&mut self, name: &str) -> Result<()> {
+        let index = self.running.iter().position(|process| process.name == name);
+        Ok(self.running.remove(index.with_context(|| format!("{name} is not running"))?).kill().await?)
     }
 
     pub(super) async fn stop(mut self) -> Result<()> {

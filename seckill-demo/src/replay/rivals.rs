@@ -17,6 +17,7 @@ use shop_platform::gateway::{GatewayClient, WEBHOOK_SIGNATURE_HEADER};
 use shop_platform::{database, http};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use txn_sdk::failpoints::reach;
 
 use super::outcome::PACKET_MINOR;
@@ -30,15 +31,26 @@ struct RivalOrders {
     producer: Producer,
     gateway: GatewayClient,
     send_in_transaction: bool,
+    uses_outbox: bool,
 }
 
 /// Serves the gateway's webhook until shutdown.
 pub async fn orders(args: RivalArgs, shutdown: CancellationToken) -> Result<()> {
     let db = database::connect(&args.database_url).await?;
     db.execute_unprepared("CREATE TABLE IF NOT EXISTS paid_orders (order_id TEXT PRIMARY KEY)").await?;
+    db.execute_unprepared("CREATE TABLE IF NOT EXISTS outbox (order_id TEXT PRIMARY KEY)").await?;
     let producer = Producer::builder(args.namesrv_addr.as_str()).group("rival-orders").build().await?;
     let gateway = GatewayClient::new(args.gateway.into(), Clock::system())?;
-    let orders = RivalOrders { db, producer, gateway, send_in_transaction: args.send_in_transaction };
+    let _relay = args
+        .polled_outbox
+        .then(|| AbortOnDropHandle::new(mq_process::spawn(poll_outbox(db.clone(), producer.clone()))));
+    let orders = RivalOrders {
+        db,
+        producer,
+        gateway,
+        send_in_transaction: args.send_in_transaction,
+        uses_outbox: args.polled_outbox,
+    };
     let router = Router::new().route("/gateway/webhook", post(webhook)).route("/readyz", get(http::alive));
     http::serve(args.listen.bind().await?, router.with_state(Arc::new(Mutex::new(orders))), shutdown).await;
     Ok(())
@@ -72,34 +84,58 @@ impl RivalOrders {
         if tx.execute_raw(insert).await?.rows_affected() == 0 {
             return Ok(tx.rollback().await?);
         }
-        if self.send_in_transaction {
-            self.send_with_retries(order_id).await?;
+        if self.uses_outbox {
+            tx.execute_raw(statement("INSERT INTO outbox VALUES (?)", order_id)).await?;
+        } else if self.send_in_transaction {
+            send_with_retries(&self.producer, order_id).await?;
         }
         reach("rival-before-commit");
         tx.commit().await?;
         reach("rival-after-commit");
-        if !self.send_in_transaction {
-            self.send_with_retries(order_id).await?;
+        if !self.uses_outbox && !self.send_in_transaction {
+            send_with_retries(&self.producer, order_id).await?;
         }
         Ok(())
     }
+}
 
-    async fn send_with_retries(&self, order_id: &str) -> Result<()> {
-        let send = || async {
-            self.producer.send(events::task(ORDER_EVENTS, order_id).tags(tag::PAID)).await?;
-            anyhow::Ok(())
-        };
-        retry("the broker's acknowledgement", send).await?;
-        reach("rival-after-send");
-        Ok(())
+async fn poll_outbox(db: DatabaseConnection, producer: Producer) {
+    loop {
+        if let Err(error) = Box::pin(relay_rows(&db, &producer)).await {
+            tracing::warn!(%error, "cannot relay the outbox; retrying");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Deletes each row once the broker has acknowledged its message. A crash in between sends the message twice.
+async fn relay_rows(db: &DatabaseConnection, producer: &Producer) -> Result<()> {
+    for row in db.query_all_raw(Statement::from_string(DbBackend::Sqlite, "SELECT order_id FROM outbox")).await? {
+        let order_id: String = row.try_get_by_index(0)?;
+        send_with_retries(producer, &order_id).await?;
+        db.execute_raw(statement("DELETE FROM outbox WHERE order_id = ?", &order_id)).await?;
+    }
+    Ok(())
+}
+
+async fn send_with_retries(producer: &Producer, order_id: &str) -> Result<()> {
+    let send = || async {
+        producer.send(events::task(ORDER_EVENTS, order_id).tags(tag::PAID)).await?;
+        anyhow::Ok(())
+    };
+    retry("the broker's acknowledgement", send).await?;
+    reach("rival-after-send");
+    Ok(())
 }
 
 /// Issues the packet of each message, and then acknowledges the message.
 pub async fn red_packets(args: RivalArgs, shutdown: CancellationToken) -> Result<()> {
     let db = database::connect(&args.database_url).await?;
     db.execute_unprepared("CREATE TABLE IF NOT EXISTS red_packets (order_id TEXT, amount_minor BIGINT)").await?;
-    let insert = format!("INSERT INTO red_packets VALUES (?, {PACKET_MINOR})");
+    if args.polled_outbox {
+        db.execute_unprepared("CREATE UNIQUE INDEX IF NOT EXISTS one_packet ON red_packets (order_id)").await?;
+    }
+    let insert = format!("INSERT OR IGNORE INTO red_packets VALUES (?, {PACKET_MINOR})");
     let builder = PullConsumer::builder(args.namesrv_addr.as_str()).group(GROUP);
     let consumer = builder.consume_from(ConsumeFrom::First).build().await?;
     let assign = || async { anyhow::Ok(consumer.assign(consumer.queues(ORDER_EVENTS).await?).await?) };

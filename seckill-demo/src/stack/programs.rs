@@ -165,7 +165,7 @@ impl ProcessSpecFactory {
     }
 
     /// A file or directory of this stack.
-    pub(super) fn file(&self, name: &str) -> PathBuf {
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.data.join(name)
     }
 

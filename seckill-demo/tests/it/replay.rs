@@ -24,21 +24,35 @@ fn replay(arguments: &[&str]) -> String {
 
 #[test]
 fn readme_shows_what_the_replay_measures() {
-    let report = replay(&["paid-no-red-packet", "--points", "never paid,commit and send,ASYNC_FLUSH,acknowledgement"]);
+    let report = replay(&[
+        "paid-no-red-packet",
+        "--points",
+        "never paid,commit and send,ASYNC_FLUSH,no replicas,acknowledgement",
+    ]);
+    let (story, _) = report.split_once('┌').unwrap();
+    let (_, mut rest) = story.split_once("never hears of it: lost 88.").expect(&report);
+    for step in ["  half message ", "  commit ", "  crash ", "  checkback ", "  OP record ", " red packet: 0.88"] {
+        (_, rest) = rest.split_once(step).unwrap_or_else(|| panic!("no{step}in its place:\n{report}"));
+    }
     let rows: Vec<_> = report.lines().filter(|line| line.starts_with('│') && line.contains(':')).collect();
-    assert_eq!(rows.len(), 4, "{report}");
+    assert_eq!(rows.len(), 5, "{report}");
     for row in rows {
         let row = row.replace(['│', '┆'], "|").split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(README.contains(&row), "README.md lacks {row}");
     }
-    assert!(README.contains(&format!("any of {} crash points", POINTS.len())));
+    assert!(README.contains(&format!("the other {} crash points", POINTS.len() - 1)));
 }
 
 #[test]
-fn no_red_packet_is_lost_when_the_master_dies_between_half_message_and_commit() {
+fn no_red_packet_is_lost_when_the_master_dies_or_loses_its_disk() {
     let report: Value = serde_json::from_str(&replay(&["paid-no-red-packet", "--points", "master", "--json"])).unwrap();
     let clean = json!({"lost_minor": 0, "doubled_minor": 0, "invented_minor": 0});
     assert_eq!(report["rows"][0]["results"], json!([{"variant": "transactional", "audit": clean}]));
+    let variants = ["commit_then_send", "send_in_transaction", "polled_outbox", "transactional"];
+    assert_eq!(
+        report["rows"][1]["results"],
+        json!(variants.map(|variant| json!({"variant": variant, "audit": clean})))
+    );
 }
 
 #[test]

@@ -8,8 +8,9 @@ test("a replay shows that a consumer without an inbox doubles a red packet", asy
   await choose(page, process.env.PICTURES ? "All" : "Consumer");
   await press(page, "Run the replay");
   await expect(stat(page, "Crash points done")).toHaveText(/^(\d+) \/ \1$/);
-  await expect(cells(row(page, "before the acknowledgement"), "Work, then ack")).toHaveText("doubled 88");
+  await expect(cells(row(page, "before the acknowledgement"), "Commit, then send")).toHaveText("doubled 88");
+  await expect(cells(row(page, "before the acknowledgement"), "Outbox, unique key")).toHaveText("ok");
   await expect(cells(row(page, "before the acknowledgement"), "Checkback")).toHaveText("ok");
-  await expect(stat(page, "Checkback: wrong cents")).toHaveText("0");
+  await expect(stat(page, "Checkback: wrong cents")).toHaveText(process.env.PICTURES ? "264" : "0");
   await inspect(page, "replay");
 });

@@ -17,7 +17,7 @@ const TARGETS: Record<Demo["CrashTarget"], Text> = {
 const VARIANTS: [Demo["ShopVariant"], Text][] = [
   ["commit_then_send", ["Commit, then send", "先提交，再发送"]],
   ["send_in_transaction", ["Send, then commit", "先发送，再提交"]],
-  ["work_then_ack", ["Work, then ack", "先处理，再确认"]],
+  ["polled_outbox", ["Outbox, unique key", "本地消息表 + 唯一键"]],
   ["transactional", ["Checkback", "Checkback"]],
 ];
 const HARMS: [keyof Demo["RedPacketAudit"], Text][] = [
@@ -25,6 +25,11 @@ const HARMS: [keyof Demo["RedPacketAudit"], Text][] = [
   ["doubled_minor", ["doubled", "重发"]],
   ["invented_minor", ["invented", "错发"]],
 ];
+const CRASHES: Record<Demo["CrashKind"], Text> = {
+  kill: ["kill -9", "kill -9"],
+  power_cut: ["power cut", "断电"],
+  lost_disk: ["lost disk", "磁盘损坏"],
+};
 const CHINESE_POINTS: Record<string, string> = {
   "before the half message": "发送半消息之前",
   "after the half message": "发送半消息之后",
@@ -38,6 +43,8 @@ const CHINESE_POINTS: Record<string, string> = {
   "under ASYNC_FLUSH": "异步刷盘期间",
   "torn commit": "提交只写了一半",
   "between half message and commit": "半消息之后、提交之前",
+  "no replicas": "没有副本",
+  "three replicas": "三个副本",
   "before the work": "处理业务之前",
   "after the inbox row": "写入收件箱记录之后",
   "before the acknowledgement": "确认之前",
@@ -57,8 +64,8 @@ export default function Replay() {
     <Page
       title={t("Replay: paid, but no red packet", "回放：已支付，却没有红包")}
       lead={t(
-        "At each crash point a small shop of real processes pays three orders, and one process dies during the second. Each paid order earns a red packet of 88 cents. Three usual designs are compared with Checkback, and they retry each send until it is acknowledged.",
-        "在每个崩溃点，一个由真实进程组成的小商城支付三笔订单，其中一个进程在第二笔时崩溃。每笔已支付订单应得 88 分的红包。三种常见做法与 Checkback 对比，它们都会重试发送，直到收到确认。",
+        "At each crash point a small shop of real processes pays three orders, and one process dies during the second. Each paid order earns a red packet of 88 cents. Three usual designs are compared with Checkback, and they retry each send until it is acknowledged. A dash means that a design has no such step. Without replicas, no design survives a lost disk.",
+        "在每个崩溃点，一个由真实进程组成的小商城支付三笔订单，其中一个进程在第二笔时崩溃。每笔已支付订单应得 88 分的红包。三种常见做法与 Checkback 对比，它们都会重试发送，直到收到确认。短横线表示该做法没有这一步。没有副本时，任何做法都无法承受磁盘损坏。",
       )}
     >
       <div className="row">
@@ -87,7 +94,7 @@ export default function Replay() {
               columns={[
                 [t("Who dies", "崩溃的进程"), (row) => t(...TARGETS[row.target])],
                 [t("Where", "崩溃点"), ({ point }) => t(point, CHINESE_POINTS[point] ?? point)],
-                [t("How", "方式"), (row) => (row.crash === "kill" ? "kill -9" : t("power cut", "断电"))],
+                [t("How", "方式"), (row) => t(...CRASHES[row.crash])],
                 ...VARIANTS.map(([variant, name]): [string, (row: Row) => ReactNode] => [
                   t(...name),
                   (row) => <Audit row={row} variant={variant} isRunning={state === "running"} />,

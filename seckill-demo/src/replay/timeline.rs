@@ -1,0 +1,31 @@
+//! Reads what has happened to the events of one order, from the broker and the consumers' inboxes.
+
+use anyhow::Result;
+use mq_admin::Admin;
+use mq_admin::explain::{Explanation, Stage};
+use serde::Serialize;
+use shop_platform::events::ORDER_EVENTS;
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct OrderStep {
+    pub(super) after_ms: i64,
+    pub(super) stage: Stage,
+    /// The event's tag, such as `PAID`.
+    pub(super) event: String,
+    pub(super) what: String,
+}
+
+pub(super) async fn read_steps(admin: &Admin, order: &str) -> Result<Vec<OrderStep>> {
+    let Explanation { mut timeline, tags, .. } = admin.explain(order, Some(ORDER_EVENTS)).await?;
+    timeline.retain(|step| matches!(step.stage, Stage::Half | Stage::Check | Stage::Verdict | Stage::Inbox));
+    let start_ms = timeline.first().map_or(0, |step| step.at.0);
+    let steps = timeline.into_iter().map(|step| {
+        let event = tags.get(&step.message).cloned().unwrap_or_default();
+        let what = match step.stage {
+            Stage::Half => "stored as a half message, which no consumer sees".to_owned(),
+            _ => step.effect.unwrap_or(step.what),
+        };
+        OrderStep { after_ms: step.at.0 - start_ms, stage: step.stage, event, what }
+    });
+    Ok(steps.collect())
+}
