@@ -51,7 +51,7 @@ export function inWords({ stage, source, what, effect }: Orders["TimelineStep"])
   if (what.includes("was sent check")) return ["The broker asked the shop what happened.", "消息代理向商城回查结果。"];
   if (stage !== "verdict") return STEPS[stage];
   return what.startsWith("committed")
-    ? ["The change is saved.", "变更已保存。"]
+    ? ["The broker learned that the shop had saved the change.", "消息代理得知商城此前已保存变更。"]
     : ["It was withdrawn.", "消息已撤回。"];
 }
 
