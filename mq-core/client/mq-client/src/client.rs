@@ -36,7 +36,7 @@ use crate::consumer::InboxLookupFn;
 use crate::error::{CallError, ClientError, RequestError, RouteError};
 use crate::message::ReceivedMessage;
 use crate::name_servers::{ALL_BROKERS, NameServers};
-use crate::producer::{CheckDispatcher, PendingReplies};
+use crate::producer::CheckDispatcher;
 use crate::random_id;
 use crate::remoting::{BackoffWaitPolicy, Connection, ConnectionPool, InboundHandler};
 use crate::route::RouteCache;
@@ -131,8 +131,6 @@ pub(crate) struct ClientInner {
     pub(crate) cluster: cluster::ClusterState,
     keys: UniqueKeyGenerator,
     pool: ConnectionPool,
-    /// Requests that wait for replies.
-    pub(crate) requests: PendingReplies,
     producers: Mutex<BTreeMap<ByteString, RegisteredProducer>>,
     consumers: Mutex<BTreeMap<ByteString, Weak<dyn RegisteredConsumer>>>,
     /// What each broker offers beyond Apache's brokers.
@@ -215,7 +213,6 @@ impl Client {
                 pool: ConnectionPool::new(inbound, options.connect_timeout, security.clone(), supervisor.clone()),
                 security,
                 supervisor,
-                requests: PendingReplies::default(),
                 producers: Mutex::default(),
                 consumers: Mutex::default(),
                 capabilities: Mutex::default(),

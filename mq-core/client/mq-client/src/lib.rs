@@ -53,9 +53,8 @@ pub use mq_protocol::body::{InboxStatus, MessageQueue, StuckKey, TxnActionReques
 pub use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 pub use mq_protocol::properties::{Properties, name as property};
 pub use producer::{
-    CheckResponse, HalfReceipt, MAX_PARTS, NotARequestError, OpenTransactionCountFn, Producer, ProducerBuilder,
-    ProducerOptions, ReplyError, RequestReplyError, SendReceipt, SendStatus, TransactionCheck, TransactionChecker,
-    Verdict,
+    CheckResponse, HalfReceipt, MAX_PARTS, OpenTransactionCountFn, Producer, ProducerBuilder, ProducerOptions,
+    SendReceipt, SendStatus, TransactionCheck, TransactionChecker, Verdict,
 };
 pub use raw::RawClient;
 pub use security::{SecurityError, SecurityOptions};

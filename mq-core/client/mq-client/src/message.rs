@@ -285,11 +285,21 @@ impl ReceivedMessage {
         }
         let topic = message.topic.to_string();
         let queue = MessageQueue { topic, broker_name: String::new(), queue_id: 0 };
-        let born_timestamp = message.born_timestamp.unwrap_or(UnixMillis(0));
         Self {
+            topic: message.topic,
+            body: message.body,
+            message_id: message.properties.get(name::UNIQ_KEY).cloned().unwrap_or_default(),
+            properties: message.properties,
+            queue: Arc::new(queue),
+            queue_offset: QueueOffset(0),
+            reconsume_times: 0,
+            born_timestamp: message.born_timestamp.unwrap_or(UnixMillis(0)),
+            store_timestamp: UnixMillis(0),
             flag: message.flag,
-            born_timestamp,
-            ..Self::pushed(message.properties, message.body, 0, Arc::new(queue))
+            sys_flag: 0,
+            log_offset: LogOffset(0),
+            offset_message_id: ByteString::new(),
+            repeats: false,
         }
     }
 
@@ -300,27 +310,6 @@ impl ReceivedMessage {
         self.message_id = ByteString::from(&*self.message_id);
         self.body = Bytes::copy_from_slice(&self.body);
         self.properties = Properties::parse(&self.properties.encode());
-    }
-
-    /// Makes a message that was not read from a queue.
-    pub(crate) fn pushed(properties: Properties, body: Bytes, sys_flag: i32, queue: Arc<MessageQueue>) -> Self {
-        let (body, sys_flag) = inflated(sys_flag, body);
-        Self {
-            topic: queue.topic.as_str().into(),
-            body,
-            message_id: properties.get(name::UNIQ_KEY).cloned().unwrap_or_default(),
-            properties,
-            queue,
-            queue_offset: QueueOffset(0),
-            reconsume_times: 0,
-            born_timestamp: UnixMillis(0),
-            store_timestamp: UnixMillis(0),
-            flag: 0,
-            sys_flag,
-            log_offset: LogOffset(0),
-            offset_message_id: ByteString::new(),
-            repeats: false,
-        }
     }
 
     /// Returns a hash of the body, the tag and the keys. Clients reuse ids, so two deliveries are the same message only

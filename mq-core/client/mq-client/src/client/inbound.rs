@@ -24,7 +24,6 @@ impl ClientInner {
             request::GET_CONSUMER_RUNNING_INFO => self.running_info(connection, command),
             request::GET_CONSUMER_STATUS_FROM_CLIENT => self.positions(command),
             request::CONSUME_MESSAGE_DIRECTLY => self.consume_directly(connection, command).map(|()| None),
-            request::PUSH_REPLY_MESSAGE_TO_CLIENT => Ok(Some(crate::producer::on_reply(&self.requests, command))),
             request::CHECK_TRANSACTION_STATE
             | request::NOTIFY_CONSUMER_IDS_CHANGED
             | request::RESET_CONSUMER_CLIENT_OFFSET => Ok(Some(command.response(0))),

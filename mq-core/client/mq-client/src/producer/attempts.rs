@@ -7,7 +7,7 @@ use mq_process::failpoints::reach;
 use mq_protocol::ByteString;
 use mq_protocol::body::MessageQueue;
 use mq_protocol::cluster::MOVING;
-use mq_protocol::codes::{request, response};
+use mq_protocol::codes::response;
 use mq_protocol::command::Command;
 use mq_protocol::header::SendMessageResponse;
 use tokio::time::Instant;
@@ -88,11 +88,9 @@ impl Producer {
         outgoing: &OutgoingMessage,
         target: SendTarget<'_>,
     ) -> Result<SendReceipt, SendError> {
-        // A broker stores a reply even if it rejects it, so another try would store it again.
-        let at_most_once = outgoing.code == request::SEND_REPLY_MESSAGE_V2;
         // A crash test finds a plain send that should be part of a transaction at these two points.
         reach("send-before");
-        let (receipt, _) = self.send_with_retries(outgoing, target, at_most_once).await?;
+        let (receipt, _) = self.send_with_retries(outgoing, target, false).await?;
         reach("send-after");
         Ok(receipt)
     }

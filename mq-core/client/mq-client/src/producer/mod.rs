@@ -11,7 +11,6 @@ mod outgoing_message;
 mod queue_selector;
 mod recall;
 mod receipt;
-mod request_reply;
 mod traces;
 mod transaction;
 
@@ -35,11 +34,6 @@ pub use capabilities::MAX_PARTS;
 pub(crate) use check::{CheckDispatcher, on_check};
 pub use check::{CheckResponse, TransactionCheck, TransactionChecker};
 pub use receipt::{HalfReceipt, SendReceipt, SendStatus, Verdict};
-pub use request_reply::{NotARequestError, ReplyError, RequestReplyError};
-pub(crate) use request_reply::{PendingReplies, on_reply};
-
-/// The message type of a reply.
-const REPLY: &str = "reply";
 
 /// Sends messages for a group. A cheap handle: clone it into tasks.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use mq_protocol::properties::{Properties, name};
 use mq_protocol::{ByteString, compression, sys_flag, topic};
 
 use super::traces::MessageTraceInfo;
-use super::{Producer, REPLY, SendReceipt, SendStatus};
+use super::{Producer, SendReceipt, SendStatus};
 use crate::clock;
 use crate::error::{SendError, SendFailure};
 use crate::message::Message;
@@ -51,9 +51,7 @@ impl Producer {
             body = compression::deflate_zlib(&body);
             header.sys_flag |= sys_flag::COMPRESSED;
         }
-        let is_reply = message.properties.get(name::MESSAGE_TYPE).is_some_and(|kind| kind == REPLY);
-        let code = if is_reply { request::SEND_REPLY_MESSAGE_V2 } else { request::SEND_MESSAGE_V2 };
-        OutgoingMessage { code, header, body, message_id, traced }
+        OutgoingMessage { code: request::SEND_MESSAGE_V2, header, body, message_id, traced }
     }
 
     /// Returns the message's unique key. Makes one if it has none.

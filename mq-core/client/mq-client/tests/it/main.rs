@@ -10,7 +10,6 @@ mod moves;
 mod operator_requests;
 mod pop_consumer;
 mod producers;
-mod requests;
 mod scripted_brokers;
 mod security;
 mod traces;
