@@ -80,7 +80,9 @@ fn assert_is_found(mistake: &'static str, points: &[&str], explanation: &str) ->
     let (code, output) = shop.run(&commands);
     assert_eq!(code, Some(1), "{output}");
     assert!(matches!(rounds(&output, "FAILED")[..], [point] if points.contains(&point)), "{output}");
-    assert!(output.contains(explanation) && output.contains("--check has failed"), "{output}");
+    let (_, report) = output.split_once(": FAILED\n").unwrap();
+    assert!(report.contains("missing packets: ") && report.contains("The usual cause"), "{output}");
+    assert!(report.contains(explanation) && report.contains("--check has failed"), "{output}");
     (shop, output)
 }
 

@@ -68,7 +68,7 @@ async fn run_rounds(options: &CrashTestOptions) -> Result<()> {
     print_line("Running the service without a crash, to learn its crash points.");
     let learning = Round::start(options, Subscriptions::new()).await?;
     let (visits, subscriptions) = Box::pin(learning.learn()).await.context("the round without a crash has failed")?;
-    for (group, topic) in &subscriptions {
+    for (group, topic) in subscriptions.iter().filter(|(_, topic)| !mq_protocol::topic::is_retry(topic)) {
         print_line(format_args!("Group {group} consumes {topic}."));
     }
     if subscriptions.is_empty() {
@@ -88,7 +88,7 @@ async fn run_rounds(options: &CrashTestOptions) -> Result<()> {
         let number = passed + unreached + 1;
         let title = format!("[{number}/{}] {crashes}", number + plan.remaining());
         let round = Round::start(options, subscriptions.clone()).await?;
-        match Box::pin(round.crash(&crashes)).await {
+        match Box::pin(round.crash(&title, &crashes)).await {
             Ok(RoundResult::Passed { recovery_visits }) => {
                 print_line(format_args!("{title}: ok"));
                 passed += 1;
@@ -101,7 +101,10 @@ async fn run_rounds(options: &CrashTestOptions) -> Result<()> {
                 unreached += 1;
             }
             Err(error) => {
-                print_line(format_args!("{title}: FAILED\nTo repeat it: {}", options.command_for(&crashes)?));
+                if let Some(mistake) = crashes.0.last().and_then(Crash::usual_mistake) {
+                    print_line(format_args!("\nThe usual cause at this point: {mistake}."));
+                }
+                print_line(format_args!("\nTo repeat it: {}", options.command_for(&crashes)?));
                 bail!("after a crash at {crashes}, {}", crate::format_error(&error));
             }
         }

@@ -20,6 +20,21 @@ impl Crash {
     pub(super) fn failpoints(&self) -> String {
         format!("{}={}*off->return", self.point, self.visit - 1)
     }
+
+    /// Returns what usually makes a check fail after this crash. A point of the service's own has no such advice.
+    pub(super) fn usual_mistake(&self) -> Option<&'static str> {
+        match self.point.split('-').next()? {
+            "inbox" => Some(
+                "the handler has an effect outside its transaction, which the next delivery repeats. Write through the handler's \
+                 transaction, and give a partner the message's idempotency_key()",
+            ),
+            "txn" | "send" | "outbox" => Some(
+                "a write and its message are not in one transaction. Run both on the transaction from begin(), and publish \
+                 before its commit",
+            ),
+            _ => None,
+        }
+    }
 }
 
 impl FromStr for Crash {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::CrashTestOptions;
 use super::plan::CrashSequence;
-use super::service::{Service, ShellCommand, visits_file};
+use super::service::{ScriptError, Service, ShellCommand, visits_file};
 use crate::admin;
 use crate::banner::print_line;
 
@@ -61,7 +61,7 @@ impl<'a> Round<'a> {
         let admin = Admin::new(client.security(SecurityOptions::default()))?;
         let round = Self { options, subscriptions, admin, broker, directory: TempDir::new()? };
         if let Some(reset) = &options.reset {
-            round.command("--reset", reset).run(options.timeout).await?.require_success()?;
+            round.command("--reset", reset).run(options.timeout).await?.inspect_err(ScriptError::print_output)?;
         }
         Ok(round)
     }
@@ -71,13 +71,14 @@ impl<'a> Round<'a> {
         let no_crash = CrashSequence::default();
         let mut service = self.service(&no_crash);
         let result = Box::pin(self.learn_from(&mut service)).await;
-        self.finish(service, result).await
+        self.finish("Without a crash", service, result).await
     }
 
-    pub(super) async fn crash(self, crashes: &CrashSequence) -> Result<RoundResult> {
+    /// `title` names the round if it fails.
+    pub(super) async fn crash(self, title: &str, crashes: &CrashSequence) -> Result<RoundResult> {
         let mut service = self.service(crashes);
         let result = Box::pin(self.crash_and_check(&mut service)).await;
-        self.finish(service, result).await
+        self.finish(title, service, result).await
     }
 
     async fn learn_from(&self, service: &mut Service<'_>) -> Result<(Vec<String>, Subscriptions)> {
@@ -117,11 +118,17 @@ impl<'a> Round<'a> {
     }
 
     /// Ends the round. After a failure it first prints the timelines, for which the service reads its inbox.
-    async fn finish<T>(&self, mut service: Service<'_>, result: Result<T>) -> Result<T> {
-        if result.is_err()
-            && let Err(error) = Box::pin(self.print_timelines()).await
-        {
-            print_line(format_args!("Cannot read the timelines of the messages: {error:#}"));
+    async fn finish<T>(&self, title: &str, mut service: Service<'_>, result: Result<T>) -> Result<T> {
+        if let Err(error) = &result {
+            print_line(format_args!("{title}: FAILED"));
+            if let Some(script) = error.downcast_ref::<ScriptError>() {
+                script.print_output();
+            }
+            if !self.visits(0)?.is_empty()
+                && let Err(error) = Box::pin(self.print_timelines()).await
+            {
+                print_line(format_args!("Cannot read the timelines of the messages: {error:#}"));
+            }
         }
         service.kill().await?;
         if result.is_err() {
@@ -137,8 +144,8 @@ impl<'a> Round<'a> {
         let script = self.command("--drive", &self.options.drive);
         while service.crashes() == 0 {
             let result = service.run_during(script.run(self.options.timeout)).await?;
-            if result.status.success() || Instant::now() > deadline {
-                return result.require_success();
+            if result.is_ok() || Instant::now() > deadline {
+                return Ok(result?);
             }
             let pause = async {
                 sleep(SCRIPT_RETRY_INTERVAL).await;
@@ -171,10 +178,18 @@ impl<'a> Round<'a> {
     async fn check(&self, grace_period: Duration) -> Result<()> {
         self.wait_until_idle(SETTLED_AFTER).await?;
         let deadline = Instant::now() + grace_period;
+        let mut is_repeated = false;
         loop {
             let result = self.command("--check", &self.options.check).run(self.options.timeout).await?;
-            if result.status.success() || Instant::now() > deadline {
-                return result.require_success();
+            if result.is_ok() || Instant::now() > deadline {
+                return Ok(result?);
+            }
+            if !is_repeated {
+                print_line(format_args!(
+                    "The check fails for now, and is repeated for up to {} s.",
+                    grace_period.as_secs()
+                ));
+                is_repeated = true;
             }
             self.wait_until_idle(SETTLED_AFTER).await?;
         }
@@ -255,6 +270,10 @@ impl<'a> Round<'a> {
         }
         if keys.is_empty() {
             print_line("\nThe broker at NAMESRV_ADDR has received no message, not even a half message.");
+        } else {
+            print_line(
+                "\nA timeline has only what is stored. It does not show a run of a handler that the crash has ended.",
+            );
         }
         for key in keys.iter().take(MAX_TIMELINES) {
             print_line(format_args!("\nThe timeline of {key}:"));

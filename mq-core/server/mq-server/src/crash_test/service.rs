@@ -1,6 +1,7 @@
 //! Runs the user's commands: the scripts until they end, and the service through its planned crashes. Knows no broker.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -24,7 +25,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// The last lines of a command's output.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct OutputTail(Arc<Mutex<VecDeque<String>>>);
 
 impl OutputTail {
@@ -53,39 +54,48 @@ pub(super) struct ShellCommand<'a> {
     pub(super) name_servers: String,
 }
 
-/// A script that has ended.
-pub(super) struct ScriptResult {
+/// A script has exited with an error, or has not ended in time.
+#[derive(Debug)]
+pub(super) struct ScriptError {
     flag: &'static str,
-    pub(super) status: ExitStatus,
+    /// `None` after a timeout.
+    status: Option<ExitStatus>,
     output: OutputTail,
 }
 
-impl ScriptResult {
-    /// Prints the output of a script that has failed.
-    pub(super) fn require_success(&self) -> Result<()> {
-        if !self.status.success() {
-            self.output.print(self.flag);
-        }
-        ensure!(self.status.success(), "{} has failed ({})", self.flag, self.status);
-        Ok(())
+impl ScriptError {
+    pub(super) fn print_output(&self) {
+        self.output.print(self.flag);
     }
 }
 
+impl fmt::Display for ScriptError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.status {
+            Some(status) => write!(f, "{} has failed ({status})", self.flag),
+            None => write!(f, "{} has not ended in time; raise --timeout if it needs longer", self.flag),
+        }
+    }
+}
+
+impl std::error::Error for ScriptError {}
+
 impl ShellCommand<'_> {
-    pub(super) async fn run(&self, timeout: Duration) -> Result<ScriptResult> {
+    /// Runs a script. The inner error is a failing exit status, after which the caller may repeat it.
+    pub(super) async fn run(&self, timeout: Duration) -> Result<Result<(), ScriptError>> {
         let flag = self.flag;
         let output = OutputTail::default();
         let mut process = self.spawn(&mut self.command(), &output)?;
         if tokio::time::timeout(timeout, process.wait()).await.is_err() {
-            output.print(flag);
-            anyhow::bail!("{flag} has not ended within {} s; raise --timeout if it needs longer", timeout.as_secs());
+            return Err(ScriptError { flag, status: None, output }.into());
         }
-        Ok(ScriptResult { flag, status: process.stop().await?, output })
+        let status = process.stop().await?;
+        Ok(if status.success() { Ok(()) } else { Err(ScriptError { flag, status: Some(status), output }) })
     }
 
     fn command(&self) -> Command {
         let mut command = Command::new("sh");
-        command.args(["-c", self.line]).env("NAMESRV_ADDR", &self.name_servers);
+        command.args(["-c", self.line]).env("NAMESRV_ADDR", &self.name_servers).env("NO_COLOR", "1");
         // The test's broker has neither users nor TLS.
         for name in SecurityOptions::VARIABLES.into_iter().chain([FAILPOINTS_VARIABLE, VISITS_VARIABLE]) {
             command.env_remove(name);
