@@ -49,7 +49,7 @@ pub use framed::{FrameWriter, FramedStream};
 pub use listener::{BoundPort, Listener, probe_port};
 pub use log_throttle::LogThrottle;
 pub use output::{Encode, WriteQueue};
-pub use ports::PortPicker;
+pub use ports::{PortPicker, free_ports};
 pub use probe::{Probe, ProbeResponder, Readiness};
 pub use protocol::{Http2Handler, Protocol};
 pub use reader::{FrameReader, FrameTimeouts, MAX_READ_BYTES, MIN_READ_BYTES, ReadError};

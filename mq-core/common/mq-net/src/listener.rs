@@ -83,7 +83,8 @@ impl BoundPort {
 
 /// Fails if a server could not listen on `address` now. It needs no runtime.
 pub fn probe_port(address: impl Into<SocketAddr>) -> io::Result<()> {
-    std::net::TcpListener::bind(address.into()).map(drop)
+    // The probe does not listen. A child that another thread starts meanwhile would hold the port until its `exec`.
+    BoundPort::bind(address.into()).map(drop)
 }
 
 #[cfg(test)]

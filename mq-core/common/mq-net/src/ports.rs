@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::ops::Range;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use mq_protocol::random::random_u64;
 
@@ -20,6 +21,20 @@ const PORTS: Range<u16> = 20_000..32_000;
 const STEP: usize = 4;
 /// Each claim takes a file descriptor. Beyond this number, the oldest claims end.
 const MAX_CLAIMS: usize = 256;
+
+/// Picks free ports of loopback, of which this process keeps the newest 256 claimed. The port above each is free, too.
+///
+/// Use it for a server that stops while its clients continue. The system gives the port of a server that has bound port 0
+/// to the next one that does so, and the clients then reach a stranger.
+pub fn free_ports<const N: usize>() -> io::Result<[u16; N]> {
+    static PICKER: LazyLock<Mutex<PortPicker>> = LazyLock::new(Mutex::default);
+    let mut picker = PICKER.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut ports = [0; N];
+    for port in &mut ports {
+        *port = picker.pick()?;
+    }
+    Ok(ports)
+}
 
 /// Claims ports of one address. They stay claimed until it is dropped.
 #[derive(Debug)]

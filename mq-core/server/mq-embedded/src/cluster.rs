@@ -17,7 +17,9 @@ use mq_store::{Backend, Clock, SystemClock};
 use tempfile::{NamedTempFile, TempDir};
 use tokio_util::sync::CancellationToken;
 
-use crate::server::{FrontEndFactory, ServerTask, TestNameServer, listen, run_node, test_directory};
+use crate::server::{
+    FrontEndFactory, ServerTask, TestNameServer, listen, listen_on_free_port, run_node, test_directory,
+};
 
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Where the certificate is, below the cluster's temporary directory.
@@ -93,9 +95,9 @@ impl Cluster {
     ) -> Result<Self> {
         let ClusterOptions { configuration, store, backend, clock, users } = options;
         let directory = test_directory()?;
-        let namesrv_listener = listen(0).await?;
+        let namesrv_listener = listen_on_free_port().await?;
         let name_server = namesrv_listener.local_addr()?;
-        let listener = listen(0).await?;
+        let listener = listen_on_free_port().await?;
         let broker = listener.local_addr()?;
 
         let mut config = Box::<BrokerConfig>::default();

@@ -36,7 +36,7 @@ pub struct TestNameServer {
 impl TestNameServer {
     /// Starts a name server with default settings on a free port.
     pub async fn start() -> Result<Self> {
-        Self::start_on(listen(0).await?, NamesrvConfig::default())
+        Self::start_on(listen_on_free_port().await?, NamesrvConfig::default())
     }
 
     /// Starts a name server on `listener`. Fails if it cannot open the files that `config` names.
@@ -99,6 +99,12 @@ impl ServerTask {
         drop(self.shutdown);
         self.ended.await.context("the server panicked")?
     }
+}
+
+/// The port stays claimed while its server is stopped, so the server of another test cannot take it.
+pub(crate) async fn listen_on_free_port() -> Result<Listener> {
+    let [port] = mq_net::free_ports()?;
+    listen(port).await
 }
 
 pub(crate) async fn listen(port: u16) -> Result<Listener> {

@@ -23,7 +23,7 @@ pub use ledger::DeliveryLedger;
 pub use pages::{markdown_pages, workspace, workspace_files};
 pub use scripted_server::ScriptedServer;
 pub use seed::{CaseSampling, case_seed, test_seed};
-pub use server_thread::ServerThread;
+pub use server_thread::{ServerThread, listen_on_free_port};
 pub use wait::{
     ConditionOutcome, TIMEOUT, TimeoutError, equal, eventually, eventually_blocking, matching, try_eventually,
     try_eventually_blocking,

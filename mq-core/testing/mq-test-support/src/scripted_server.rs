@@ -24,7 +24,7 @@ pub struct ScriptedServer {
 
 impl ScriptedServer {
     pub async fn start(script: impl Fn(&Command) -> Option<Command> + Send + Sync + 'static) -> Self {
-        let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = Listener::from(crate::listen_on_free_port().await);
         let address = listener.local_addr().expect("bound").to_string();
         let codes = Arc::<Mutex<Vec<i32>>>::default();
         let log = codes.clone();

@@ -7,9 +7,7 @@ use std::thread::JoinHandle;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::eventually;
-
-/// A server with a runtime of its own, until it is stopped or dropped.
+/// A server with a runtime of its own, until it is dropped.
 pub struct ServerThread {
     port: u16,
     stop: CancellationToken,
@@ -17,14 +15,11 @@ pub struct ServerThread {
 }
 
 impl ServerThread {
-    pub async fn start<Serving>(
-        port: u16,
-        serve: impl FnOnce(TcpListener, CancellationToken) -> Serving + Send + 'static,
-    ) -> Self
+    pub async fn start<Serving>(serve: impl FnOnce(TcpListener, CancellationToken) -> Serving + Send + 'static) -> Self
     where
         Serving: Future<Output = ()>,
     {
-        let listener = listen(port).await;
+        let listener = listen_on_free_port().await;
         let port = listener.local_addr().expect("bound").port();
         let listener = listener.into_std().expect("a socket");
         let stop = CancellationToken::new();
@@ -34,11 +29,6 @@ impl ServerThread {
             runtime.block_on(async { serve(TcpListener::from_std(listener).expect("a socket"), stopped).await });
         });
         Self { port, stop, thread: Some(thread) }
-    }
-
-    /// Stops the server and returns its port, which is free afterwards.
-    pub fn stop(self) -> u16 {
-        self.port
     }
 
     pub fn address(&self) -> String {
@@ -54,7 +44,8 @@ impl Drop for ServerThread {
     }
 }
 
-/// Binds a port that was in use until now, which may take a moment.
-async fn listen(port: u16) -> TcpListener {
-    eventually("the port to be free", async || TcpListener::bind(("127.0.0.1", port)).await).await
+/// Listens on a port that no other test takes, also after the listener is closed. The port above it is free, too.
+pub async fn listen_on_free_port() -> TcpListener {
+    let [port] = mq_net::free_ports().expect("a port is free");
+    TcpListener::bind(("127.0.0.1", port)).await.expect("the port is claimed")
 }

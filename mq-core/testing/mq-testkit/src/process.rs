@@ -5,14 +5,14 @@ use std::io::{Read, Seek, SeekFrom};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use mq_net::PortPicker;
 
 use crate::child::LoggedChild;
 
+pub use mq_net::free_ports;
 pub use mq_test_support::workspace;
 
 /// The programs of the tests have crash points and open every database.
@@ -26,17 +26,6 @@ mappedFileSizeTimerLog=1048576
 maxHashSlotNum=1000
 maxIndexNum=100000
 ";
-
-/// Picks free ports of loopback. Other tests and shops leave them alone before their servers listen, and while those restart.
-pub fn free_ports<const N: usize>() -> Result<[u16; N]> {
-    static PICKER: LazyLock<Mutex<PortPicker>> = LazyLock::new(Mutex::default);
-    let mut picker = PICKER.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut ports = [0; N];
-    for port in &mut ports {
-        *port = picker.pick()?;
-    }
-    Ok(ports)
-}
 
 /// The `mq` binary: `$MQ_BIN`, or found once as [`workspace_binary`] finds others.
 pub fn mq_binary() -> Result<&'static Path> {

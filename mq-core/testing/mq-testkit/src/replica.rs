@@ -25,7 +25,7 @@ pub const REPLICA_SETTINGS: &str = "brokerName=broker-a\nenableControllerMode=tr
 /// Starts a name server that is the only member of its controller.
 pub async fn start_controller(heartbeat_timeout: Duration, security: Security) -> ServerThread {
     let directory = test_directory().expect("a directory").path().into();
-    let serving = ServerThread::start(0, move |listener, stop| async move {
+    let serving = ServerThread::start(move |listener, stop| async move {
         let address = listener.local_addr().expect("the port is bound").to_string();
         let peers = vec![address.clone()];
         let controller =
@@ -141,8 +141,9 @@ pub struct MemoryReplica {
 impl MemoryReplica {
     pub fn start(options: ReplicaOptions) -> Result<Self> {
         let ReplicaOptions { configuration, bootstraps, security, clock, front_end } = options;
-        let clients = TcpListener::bind("127.0.0.1:0")?;
-        let slaves = TcpListener::bind("127.0.0.1:0")?;
+        let [client_port, slave_port] = mq_net::free_ports()?;
+        let clients = TcpListener::bind(("127.0.0.1", client_port))?;
+        let slaves = TcpListener::bind(("127.0.0.1", slave_port))?;
         let address = clients.local_addr()?;
         let store_root = test_directory()?.path().into();
         let mut config = BrokerConfig { store_root, listen_port: address.port(), security, ..BrokerConfig::default() };

@@ -54,7 +54,8 @@ struct BucketProxy {
 
 impl BucketProxy {
     async fn start(server: SocketAddr) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let [port] = mq_net::free_ports().unwrap();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.unwrap();
         let proxy = Self { address: listener.local_addr().unwrap(), server, outage: CancellationToken::new() };
         proxy.forward(listener);
         proxy

@@ -137,7 +137,7 @@ async fn lossy_proxy(name_server: String, loses: Arc<AtomicBool>) -> ServerThrea
             }
         }
     };
-    ServerThread::start(0, move |listener, stop| async move {
+    ServerThread::start(move |listener, stop| async move {
         // The compiler cannot prove that the future of `eventually` is `Send`.
         let connections = LocalSet::new();
         while let Some(Ok((socket, _))) = connections.run_until(stop.run_until_cancelled(listener.accept())).await {

@@ -444,6 +444,13 @@ async fn a_consumer_stops_while_its_broker_is_away() {
 }
 
 #[tokio::test]
+async fn port_of_a_stopped_test_broker_is_not_given_to_another_test() {
+    let mut cluster = mq_embedded::Cluster::start(mq_embedded::ClusterOptions::default()).await.expect("starts");
+    cluster.stop_broker().await.expect("stops");
+    assert!(!mq_net::PortPicker::default().claim(&[cluster.broker.port()]));
+}
+
+#[tokio::test]
 async fn outage_logs_one_line_at_each_end() {
     let Some(cluster) = Cluster::start_local().await else { return };
     let producer = cluster.producer().await;

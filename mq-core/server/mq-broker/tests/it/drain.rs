@@ -543,7 +543,7 @@ async fn name_server_that_missed_a_drain_serves_no_stale_order() {
     let env = BrokerEnv::new();
     let config =
         || NamesrvConfig { kv_config_path: Some(env.directory.path().join("kv.json")), ..NamesrvConfig::default() };
-    let down = TestNameServer::start_on(Listener::bind("127.0.0.1:0").await.unwrap(), config()).unwrap();
+    let down = TestNameServer::start_on(mq_test_support::listen_on_free_port().await.into(), config()).unwrap();
     let others = [TestNameServer::start().await.unwrap(), TestNameServer::start().await.unwrap()];
     let addresses = [down.address, others[0].address, others[1].address];
     let mut a = Box::pin(TestMaster::start_with("a", BrokerEnv::new(), &addresses, Duration::ZERO)).await;
@@ -554,7 +554,7 @@ async fn name_server_that_missed_a_drain_serves_no_stale_order() {
     let put = PutKvConfig { namespace: ORDER_NAMESPACE.into(), key: "T".into(), value: "a:1;b:1".into() };
     call_ok(&mut Client::connect(down.address).await, Command::request_with(request::PUT_KV_CONFIG, &put)).await;
     down.stop().await.unwrap();
-    // A listener that never accepts simulates a hung name server, and keeps other tests off its port.
+    // A listener that never accepts simulates a hung name server.
     let listener = eventually("the port is free", async || Listener::bind(addresses[0]).await).await;
 
     call_ok(&mut a.client, drain_to("b")).await;

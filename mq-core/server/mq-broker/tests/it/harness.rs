@@ -25,7 +25,6 @@ use mq_protocol::sys_flag::pull;
 use mq_store::{Backend, Clock, ManualClock, MemoryBackend};
 use mq_test_support::{FrameClient, TIMEOUT, eventually};
 use mq_testkit::cluster::test_directory;
-use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -62,7 +61,7 @@ impl BrokerEnv {
     }
 
     pub(crate) async fn start_with(&self, adjust: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
-        self.start_on(TcpListener::bind("127.0.0.1:0").await.unwrap().into(), adjust)
+        self.start_on(mq_test_support::listen_on_free_port().await.into(), adjust)
     }
 
     pub(crate) fn start_on(&self, listeners: Listeners, adjust: impl FnOnce(&mut BrokerConfig)) -> TestBroker {

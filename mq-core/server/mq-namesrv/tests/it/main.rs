@@ -33,7 +33,7 @@ struct TestNameServer {
 
 impl TestNameServer {
     async fn start(config: NamesrvConfig) -> Self {
-        Self::on(TcpListener::bind("127.0.0.1:0").await.expect("a port"), config)
+        Self::on(mq_test_support::listen_on_free_port().await, config)
     }
 
     fn on(listener: TcpListener, config: NamesrvConfig) -> Self {

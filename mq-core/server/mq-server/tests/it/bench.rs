@@ -146,8 +146,8 @@ fn latency_counts_deliveries_at_the_requested_rate() {
 
 #[test]
 fn error_names_the_unreachable_server() {
-    let closed =
-        std::net::TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("bound").to_string();
+    let [port] = mq_net::free_ports().expect("a free port");
+    let closed = format!("127.0.0.1:{port}");
     let (succeeded, output) = run_mq_for_stderr(&["bench", "send", "--addr", &closed]);
     assert!(!succeeded && output.contains(&format!("cannot connect to {closed}")), "{output}");
 }

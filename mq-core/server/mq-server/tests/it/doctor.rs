@@ -1,7 +1,5 @@
 //! `mq doctor` on the machine that runs the tests.
 
-use std::net::TcpListener;
-
 use mq_protocol::codes::response;
 
 use crate::process::{MqProcess, render_at_width, run_mq};
@@ -89,7 +87,7 @@ fn doctor_fails_without_creating_the_store_when_a_port_cannot_be_bound() {
     let conf = directory.path().join("broker.conf");
     // This machine does not have this address.
     std::fs::write(&conf, "bindAddress=192.0.2.1").expect("written");
-    let free = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port().to_string();
+    let [free] = mq_net::free_ports().expect("a port").map(|port| port.to_string());
     let texts = [&conf, &store].map(|path| path.to_str().expect("a plain path"));
     let (success, output, error) = run_mq(&["doctor", "-c", texts[0], "--store", texts[1], "--port", &free]);
     assert!(!success);

@@ -1,7 +1,5 @@
 //! Name server and broker as processes of their own.
 
-use std::net::TcpListener;
-
 use mq_protocol::codes::response;
 
 use crate::process::{MqProcess, run_mq};
@@ -10,8 +8,7 @@ use crate::wire::WireClient;
 #[test]
 fn broker_registers_with_a_late_or_restarted_name_server_and_unregisters() {
     let directory = tempfile::tempdir().expect("a directory");
-    // Free when it is dropped; the name server comes back to the same port.
-    let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port().to_string();
+    let [port] = mq_net::free_ports().expect("a port").map(|port| port.to_string());
     let at = format!("127.0.0.1:{port}");
     let store = directory.path().to_str().expect("a plain path");
     let mut broker = MqProcess::start(&["broker", "--store", store, "--port", "0", "-n", &at]);

@@ -90,13 +90,8 @@ fn banner_shows_flush_mode_and_store_directory() {
 
 /// A listener, and a free port two above it.
 fn port_above_a_taken_one() -> (TcpListener, u16) {
-    loop {
-        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-        let port = taken.local_addr().expect("bound").port().saturating_add(2);
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return (taken, port);
-        }
-    }
+    let [port] = mq_net::free_ports().expect("a port");
+    (TcpListener::bind((Ipv4Addr::LOCALHOST, port - 2)).expect("the port is left to this broker"), port)
 }
 
 #[test]

@@ -75,13 +75,8 @@ struct StandaloneBrokerMachine {
 
 impl StandaloneBrokerMachine {
     fn new(clock: Arc<ManualClock>, bucket: Option<Arc<FaultyStore>>) -> Self {
-        let ports = loop {
-            let clients = TcpListener::bind("127.0.0.1:0").unwrap();
-            if let Ok(slaves) = TcpListener::bind(("127.0.0.1", clients.local_addr().unwrap().port().saturating_add(1)))
-            {
-                break [clients, slaves];
-            }
-        };
+        let [port] = mq_net::free_ports().unwrap();
+        let ports = [port, port + 1].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
         let disk = CrashBackend::new();
         Self { env: BrokerEnv { clock, ..BrokerEnv::on(Arc::new(disk.clone())) }, disk, bucket, ports, broker: None }
     }

@@ -26,15 +26,8 @@ async fn a_slave_copies_log_and_tables_through_broker_ip2_or_ha_master_address()
 }
 
 /// Starts a master whose port for clients cannot be derived from its port for slaves. Returns it with a slave's settings.
-async fn master_with_only_a_port_for_slaves(body: &'static str) -> (TestBroker, String, impl Sized) {
-    let (closed, slaves) = loop {
-        // A socket that is bound and does not listen refuses connections.
-        let closed = tokio::net::TcpSocket::new_v4().unwrap();
-        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        if let Ok(slaves) = TcpListener::bind(port_for_slaves(closed.local_addr().unwrap())).await {
-            break (closed, slaves);
-        }
-    };
+async fn master_with_only_a_port_for_slaves(body: &'static str) -> (TestBroker, String) {
+    let (_, slaves) = super::listen_as_master().await;
     let settings = format!("brokerRole=SLAVE\nbrokerId=1\nhaMasterAddress={}", slaves.local_addr().unwrap());
     let listeners = Listeners {
         clients: vec![TcpListener::bind("127.0.0.1:0").await.unwrap().into()],
@@ -43,20 +36,20 @@ async fn master_with_only_a_port_for_slaves(body: &'static str) -> (TestBroker, 
     };
     let master = BrokerEnv::new().start_on(listeners, |config| _ = config.apply(SYNC).unwrap());
     master.connect().await.send(SendBuilder::to("T").body(body)).await;
-    (master, settings, closed)
+    (master, settings)
 }
 
 #[tokio::test]
 async fn a_slave_that_reaches_only_the_port_for_slaves_copies_the_log_unless_it_is_another_one() {
     let env = BrokerEnv::new();
-    let (master, settings, _closed) = master_with_only_a_port_for_slaves("mine").await;
+    let (master, settings) = master_with_only_a_port_for_slaves("mine").await;
     let slave = env.start_with(|config| _ = config.apply(&settings).unwrap()).await;
     in_sync(&master, 1).await;
     master.abandon().await;
     assert_eq!(bodies(&mut slave.connect().await, "T", 1).await, ["mine"]);
     slave.stop().await.unwrap();
 
-    let (_other, settings, _closed) = master_with_only_a_port_for_slaves("else").await;
+    let (_other, settings) = master_with_only_a_port_for_slaves("else").await;
     let error = env.start_with(|config| _ = config.apply(&settings).unwrap()).await.ended().await.unwrap_err();
     assert!(error.to_string().contains("another record at log offset 0"), "{error}");
 }

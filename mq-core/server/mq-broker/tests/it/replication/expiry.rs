@@ -89,12 +89,7 @@ async fn a_new_slave_continues_the_queues_that_expire_while_it_connects() {
             expire_all(&mut client, &env.clock).await;
         }
         client.send(SendBuilder::to("T")).await;
-        let (requests, log) = loop {
-            let requests = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            if let Ok(log) = TcpListener::bind(port_for_slaves(requests.local_addr().unwrap())).await {
-                break (requests, log);
-            }
-        };
+        let (requests, log) = super::listen_as_master().await;
         let settings = format!("{SETTINGS}brokerRole=SLAVE\nbrokerId=1\nhaMasterAddress={}", log.local_addr().unwrap());
         let slave = BrokerEnv::new().start_with(|config| assert_eq!(config.apply(&settings).unwrap(), [])).await;
         let copied = async {

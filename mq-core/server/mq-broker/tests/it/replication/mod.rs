@@ -24,13 +24,19 @@ const SYNC: &str = "brokerRole=SYNC_MASTER\nslaveTimeout=600000\n";
 
 /// Starts a master whose port for slaves is the one above its own.
 async fn master(env: &BrokerEnv, settings: &str) -> TestBroker {
-    loop {
-        let clients = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        if let Ok(slaves) = TcpListener::bind(port_for_slaves(clients.local_addr().unwrap())).await {
-            let listeners = Listeners { clients: vec![clients.into()], slaves: Some(slaves.into()), http2: None };
-            return env.start_on(listeners, |config| assert_eq!(config.apply(settings).unwrap(), []));
-        }
-    }
+    env.start_on(master_listeners().await, |config| assert_eq!(config.apply(settings).unwrap(), []))
+}
+
+/// Listens for clients, and for slaves on the port above.
+async fn listen_as_master() -> (TcpListener, TcpListener) {
+    let clients = mq_test_support::listen_on_free_port().await;
+    let slaves = TcpListener::bind(port_for_slaves(clients.local_addr().unwrap())).await.unwrap();
+    (clients, slaves)
+}
+
+async fn master_listeners() -> Listeners {
+    let (clients, slaves) = listen_as_master().await;
+    Listeners { clients: vec![clients.into()], slaves: Some(slaves.into()), http2: None }
 }
 
 fn port_for_slaves(master: SocketAddr) -> SocketAddr {

@@ -1,12 +1,11 @@
 //! Who may copy a master's log.
 
 use mq_auth::AuthenticationMode;
-use mq_broker::{Listeners, Security};
+use mq_broker::Security;
 use mq_net::{Connector, TlsMode};
 use mq_protocol::codes::response;
 use mq_test_support::{FrameClient, TIMEOUT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::{SYNC, port_for_slaves};
@@ -15,16 +14,10 @@ use crate::node_certificates::NodeCertificates;
 use crate::users::create_user;
 
 async fn master(security: &Security, settings: &str) -> TestBroker {
-    loop {
-        let clients = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        if let Ok(slaves) = TcpListener::bind(port_for_slaves(clients.local_addr().unwrap())).await {
-            let listeners = Listeners { clients: vec![clients.into()], slaves: Some(slaves.into()), http2: None };
-            return BrokerEnv::new().start_on(listeners, |config| {
-                config.apply(settings).unwrap();
-                config.security = security.clone();
-            });
-        }
-    }
+    BrokerEnv::new().start_on(super::master_listeners().await, |config| {
+        config.apply(settings).unwrap();
+        config.security = security.clone();
+    })
 }
 
 /// Asks for the log from its start. The master responds to a slave at least with a heartbeat.
