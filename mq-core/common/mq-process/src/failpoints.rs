@@ -3,7 +3,7 @@
 //! The variable `FAILPOINTS` arms them in the syntax of the crate `fail`. For example, `txn-after-half=return` aborts at the first
 //! visit, and `txn-after-half=5*off->return` at the sixth. `panic` means the same as `return`.
 
-pub use self::points::{is_armed, is_crash_test, visit};
+pub use self::points::{arm, is_armed, is_crash_test, visit};
 
 /// The variable that arms crash points.
 pub const FAILPOINTS_VARIABLE: &str = "FAILPOINTS";
@@ -35,26 +35,24 @@ mod points {
 
     /// The file of a crash test. The first use also arms the points, so that a service needs no code for it.
     static VISITS: LazyLock<Option<File>> = LazyLock::new(|| {
-        arm();
+        arm_from_variable();
         let file = File::options().create(true).append(true).open(std::env::var_os(VISITS_VARIABLE)?);
         file.inspect_err(|error| eprintln!("cannot open the file that {VISITS_VARIABLE} names: {error}")).ok()
     });
 
-    fn arm() {
+    /// Arms the points now. A program needs this only for points that it evaluates without [`visit`], as the store does.
+    pub fn arm() {
+        LazyLock::force(&VISITS);
+    }
+
+    fn arm_from_variable() {
         let settings = std::env::var(FAILPOINTS_VARIABLE).unwrap_or_default();
         for setting in settings.split(';').map(str::trim).filter(|setting| !setting.is_empty()) {
             let (point, actions) = setting.split_once('=').unwrap_or((setting, ""));
-            // A broker has armed its points itself, and has counted their visits since.
-            if !is_listed(point)
-                && let Err(error) = fail::cfg(point, actions)
-            {
+            if let Err(error) = fail::cfg(point, actions) {
                 eprintln!("{FAILPOINTS_VARIABLE} has the invalid setting {setting:?}: {error}");
             }
         }
-    }
-
-    fn is_listed(point: &str) -> bool {
-        fail::list().iter().any(|(name, _)| name == point)
     }
 
     /// Returns true if `mq crash-test` runs this process.
@@ -64,7 +62,7 @@ mod points {
 
     /// Returns true if a visit of this point may abort, wait, or be recorded.
     pub fn is_armed(point: &str) -> bool {
-        is_crash_test() || is_listed(point)
+        is_crash_test() || fail::list().iter().any(|(name, _)| name == point)
     }
 
     /// Visits a point. Returns true if the caller must abort the process.
@@ -84,6 +82,10 @@ mod points {
 
 #[cfg(not(feature = "failpoints"))]
 mod points {
+    /// Does nothing, because this build has no crash points.
+    #[inline]
+    pub const fn arm() {}
+
     /// Returns false, because this build has no crash points.
     #[inline]
     pub const fn is_crash_test() -> bool {

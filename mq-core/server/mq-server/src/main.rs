@@ -16,7 +16,7 @@ fn main() -> ExitCode {
     use_small_pages();
     // If this fails, the broker's limit of connections follows the lower one.
     let _ = rlimit::increase_nofile_limit(MAX_DESCRIPTORS);
-    mq_store::arm_failpoints();
+    mq_process::failpoints::arm();
     let arguments = Arguments::from_process().unwrap_or_else(|error| mq_process::log::exit_with_usage(&error));
     arguments.init_log();
     match mq_server::run(arguments) {

@@ -1,4 +1,5 @@
-//! Points at which a test can kill the process. They exist only with the feature `failpoints`.
+//! Points at which a test can kill the process. They exist only with the feature `failpoints`. `mq` also needs that
+//! feature of `mq-process` to arm them, and `mq-testkit/faults` enables both.
 //!
 //! `FAILPOINTS="store-before-flush=return(kill)"` arms one. `return(kill)` ends the process at the point.
 //! `return(power-cut)` first drops every byte above the durable mark, like a power failure. The crate `fail` can count:
@@ -15,12 +16,6 @@ use crate::append::AppendedRecordOffsets;
 use crate::core::StoreCore;
 use crate::segments::Segments;
 
-/// Arms the points that the environment names, for all crates of the process. Call it at the start of `main`. Does
-/// nothing without the feature.
-pub fn arm_failpoints() {
-    points::arm();
-}
-
 /// A failpoint for other crates: `return` ends the process there. Does nothing without the feature.
 #[inline]
 pub fn failpoint(name: &str) {
@@ -31,7 +26,6 @@ pub fn failpoint(name: &str) {
 mod points {
     use super::{AppendedRecordOffsets, Segments, StoreCore};
 
-    pub(super) fn arm() {}
     #[inline]
     pub(super) fn reach(_name: &str) {}
     pub(crate) fn hit(_name: &str, _core: &StoreCore) {}
@@ -45,11 +39,6 @@ mod points {
     enum FailpointCrashKind {
         Kill,
         PowerCut,
-    }
-
-    pub(super) fn arm() {
-        // The points stay armed while the scenario lives, here until the process ends.
-        std::mem::forget(fail::FailScenario::setup());
     }
 
     pub(super) fn reach(name: &str) {

@@ -53,7 +53,7 @@ pub use error::{
     AppendError, ChecksumMismatch, CloseError, DiskError, DiskFull, FlushWaitError, OpenError, PoisonedError,
     ReadError, ReplicaAppendError, TruncateError,
 };
-pub use failpoints::{arm_failpoints, failpoint};
+pub use failpoints::failpoint;
 pub use index::{IndexOptions, TimeWindow};
 pub use options::{DefaultDispatchRules, DispatchRules, FlushMode, QUEUE_ENTRY_BYTES, StoreOptions};
 pub use pull::{

@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use mq_store::{FileBackend, arm_failpoints};
+use mq_store::FileBackend;
 
 use crate::support::*;
 
@@ -14,7 +14,7 @@ const DIRECTORY: &str = "STORE_FAILPOINT_DIRECTORY";
 #[test]
 fn child() {
     let Ok(directory) = std::env::var(DIRECTORY) else { return };
-    arm_failpoints();
+    let _armed = fail::FailScenario::setup();
     let (store, _) = open(&FileBackend::new(&directory).unwrap(), small());
     for n in 0..10 {
         send(&store, vec![message("T", 0, format!("{n}")), message("U", 0, format!("{n}"))]);
