@@ -1,10 +1,11 @@
 //! Starts the processes of one case. One of them gets the crash point, and is started again once it has died there.
 
-use std::os::unix::process::ExitStatusExt;
+use std::io;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use futures_util::future::BoxFuture;
-use rustix::process::Signal;
+use mq_process::CrashDriver;
+use mq_process::failpoints::FAILPOINTS_VARIABLE;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -40,15 +41,20 @@ impl CrashScenarioProcesses {
             self.running.push(program.start(log)?);
             return probe.wait().await;
         };
-        let mut process = program.clone().env("FAILPOINTS", &crash.failpoints).start(log.clone())?;
+        let mut victim = CrashDriver::new(vec![crash.failpoints], move |start| {
+            let program = match start.failpoints {
+                Some(failpoints) => program.clone().env(FAILPOINTS_VARIABLE, failpoints),
+                None => program.clone(),
+            };
+            program.start(log.clone()).map_err(io::Error::other)
+        });
+        victim.start()?;
         let restarted = mq_process::spawn(async move {
-            let status = process.wait().await?;
-            let at_its_point = status.signal() == Some(Signal::ABORT.as_raw());
-            ensure!(at_its_point, "{} was to abort at its crash point and ended with {status}", program.name);
+            victim.wait_for_crash().await?;
             crash.while_down.await?;
-            let restarted = program.start(log)?;
-            probe.wait().await?;
-            Ok(restarted)
+            victim.start()?;
+            victim.run_during(probe.wait()).await?;
+            victim.into_process().context("the victim is not running")
         });
         self.restarted = Some(AbortOnDropHandle::new(restarted));
         probe.wait().await

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 use futures_util::FutureExt;
+use mq_process::failpoints::FAILPOINTS_VARIABLE;
 use rustix::process::Signal;
 use shop_platform::clock::Clock;
 use tokio::sync::mpsc;
@@ -366,7 +367,7 @@ impl ShopProcessStack {
             ended.kill_group();
         }
         let (name, ended) = (program.name, ended.id());
-        let armed = crash_point.map(|point| program.clone().env("FAILPOINTS", point));
+        let armed = crash_point.map(|point| program.clone().env(FAILPOINTS_VARIABLE, point));
         let process = self.start_process(armed.as_ref().unwrap_or(program))?;
         self.log.line(name, &format!("process {ended} was killed; started again as process {}", process.id()));
         let part = &mut self.parts[index];

@@ -3,6 +3,8 @@
 
 #[cfg(feature = "program")]
 mod child;
+#[cfg(feature = "program")]
+mod crash_driver;
 pub mod failpoints;
 #[cfg(feature = "program")]
 pub mod log;
@@ -12,6 +14,8 @@ mod task;
 
 #[cfg(feature = "program")]
 pub use self::child::{Process, Signal};
+#[cfg(feature = "program")]
+pub use self::crash_driver::{CrashDriver, ProcessStart};
 pub use self::panic::{EXIT_STATUS, ExitOnPanicGuard, PanicError, catch, catch_async, exit_on_panic};
 pub use self::supervisor::{Supervisor, TaskPanicError};
 pub use self::task::{BoxFuture, join, run_blocking, spawn, spawn_blocking};

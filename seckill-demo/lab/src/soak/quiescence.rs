@@ -17,8 +17,6 @@ use super::flash_sales;
 use super::kills::{end_pending_refunds, set_gateway_faults};
 use super::snapshot::{AcknowledgedOrder, AdmittedPurchase, ShopSnapshot};
 
-/// The broker's own groups begin like this. They keep what they have consumed until it is old.
-const SYSTEM_GROUP_PREFIX: &str = "CID_RMQ_SYS_";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the results once all invariants hold and all messages are consumed, or those at the end of the limit. Unfinished
@@ -61,22 +59,13 @@ pub(super) async fn settle(
 
 async fn consumed(admin: &Admin) -> InvariantResult {
     let invariant = "every group has consumed its topics";
-    match lags(admin).await {
-        Ok(lags) => InvariantResult::check_rows(invariant, lags, |(group, lag)| {
-            (lag > 0).then(|| format!("{lag} messages wait for {group}"))
+    match admin.lags(&[]).await {
+        Ok(lags) => InvariantResult::check_rows(invariant, lags, |lag| {
+            let due = lag.messages - lag.delayed;
+            (due > 0).then(|| format!("{due} messages of {} wait for {}", lag.topic, lag.group))
         }),
         Err(error) => {
             InvariantResult { invariant, rows: 0, violations: vec![format!("the broker does not respond: {error:#}")] }
         }
     }
-}
-
-/// Returns each group with the messages that are due and not consumed.
-async fn lags(admin: &Admin) -> Result<Vec<(String, u64)>> {
-    let mut lags = Vec::new();
-    for group in admin.groups().await?.into_keys().filter(|group| !group.starts_with(SYSTEM_GROUP_PREFIX)) {
-        let progress = admin.progress(&group, None).await?;
-        lags.push((group, progress.queues.iter().map(|queue| queue.lag() - queue.delayed).sum()));
-    }
-    Ok(lags)
 }

@@ -97,21 +97,6 @@ pub(super) fn rounded_rate(rate: f64) -> Value {
     ((rate * 100.0).round() / 100.0).into()
 }
 
-/// The lag of a group in a topic, and its messages in flight.
-pub(crate) struct ConsumerLag {
-    pub(crate) group: String,
-    pub(crate) topic: String,
-    pub(crate) messages: u64,
-    in_flight: u64,
-}
-
-impl ConsumerLag {
-    #[cfg(test)]
-    pub(crate) fn new(group: &str, topic: &str, messages: u64) -> Self {
-        Self { group: group.into(), topic: topic.into(), messages, in_flight: 0 }
-    }
-}
-
 /// The consumption of each group in each topic. Without `all`, the brokers' own groups are left out.
 fn by_group(consumed: BrokerConsumeStats, all: bool) -> Vec<(String, ConsumeStats)> {
     let groups = consumed.consume_stats_list.into_iter().flatten();
@@ -119,28 +104,10 @@ fn by_group(consumed: BrokerConsumeStats, all: bool) -> Vec<(String, ConsumeStat
     wanted.flat_map(|(group, topics)| topics.into_iter().map(move |stats| (group.clone(), stats))).collect()
 }
 
-/// The lag of every group in every topic that it reads; the largest comes first. With `all`, the brokers' own groups are included.
-pub(crate) async fn lags(admin: &Admin, all: bool) -> Result<Vec<ConsumerLag>> {
-    let mut behind: BTreeMap<(String, String), (u64, u64)> = BTreeMap::new();
-    for master in admin.masters().await? {
-        for (group, stats) in by_group(admin.consume_stats(&master).await?, all) {
-            for (queue, offsets) in stats.offset_table {
-                let (lag, in_flight) = behind.entry((group.clone(), queue.0.topic)).or_default();
-                *lag += offsets.lag();
-                *in_flight += offsets.in_flight();
-            }
-        }
-    }
-    let lag = |((group, topic), (messages, in_flight))| ConsumerLag { group, topic, messages, in_flight };
-    let mut lags: Vec<ConsumerLag> = behind.into_iter().map(lag).collect();
-    lags.sort_by_key(|lag| std::cmp::Reverse(lag.messages));
-    Ok(lags)
-}
-
 /// A row for each group and topic with a lag or with messages in flight. With `all`, the other groups and the brokers' own are
 /// included.
 pub(super) async fn groups(admin: &Admin, all: bool) -> Result<OutputTable> {
-    let lags = lags(admin, all).await?;
+    let lags = if all { admin.all_lags().await? } else { admin.lags(&[]).await? };
     let total: u64 = lags.iter().map(|lag| lag.messages).sum();
     let mut table = OutputTable::new(&["group", "topic", "lag", "in flight"]);
     for lag in lags.into_iter().filter(|lag| all || (lag.messages, lag.in_flight) != (0, 0)) {

@@ -55,7 +55,6 @@ use crate::credentials::{ClientSecurityFlags, with_credentials_hint};
 use crate::output::OutputFormat;
 pub(crate) use acls::{AclCommand, acl};
 pub(crate) use explain::{ExplainOptions, explain, print_timeline};
-pub(crate) use health::{ConsumerLag, lags};
 pub(crate) use output_table::OutputTable;
 pub(crate) use tier::{TierCommand, tier};
 pub(crate) use timestamp::{parse_duration, parse_time};

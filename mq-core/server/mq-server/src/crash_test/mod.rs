@@ -13,6 +13,7 @@ use clap::Args;
 
 use self::plan::{Crash, CrashPlan, CrashSequence};
 use self::round::{Round, RoundResult, Subscriptions};
+use self::service::ScriptError;
 use crate::admin::parse_duration;
 use crate::banner::print_line;
 
@@ -101,7 +102,9 @@ async fn run_rounds(options: &CrashTestOptions) -> Result<()> {
                 unreached += 1;
             }
             Err(error) => {
-                if let Some(mistake) = crashes.0.last().and_then(Crash::usual_mistake) {
+                if error.downcast_ref().is_some_and(ScriptError::is_failed_check)
+                    && let Some(mistake) = crashes.0.last().and_then(Crash::usual_mistake)
+                {
                     print_line(format_args!("\nThe usual cause at this point: {mistake}."));
                 }
                 print_line(format_args!("\nTo repeat it: {}", options.command_for(&crashes)?));

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use mq_admin::{Admin, OffsetResetTarget};
 use mq_client::{ClientOptions, Filter, QueueOffset, SecurityOptions, UnixMillis};
 use mq_embedded::TestBroker;
+use mq_process::CrashDriver;
 use mq_protocol::body::TxnListQuery;
 use mq_protocol::topic;
 use tempfile::TempDir;
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::CrashTestOptions;
 use super::plan::CrashSequence;
-use super::service::{ScriptError, Service, ShellCommand, visits_file};
+use super::service::{OutputTail, ScriptError, ShellCommand, visits_file};
 use crate::admin;
 use crate::banner::print_line;
 
@@ -36,7 +37,7 @@ const CHECK_GRACE_PERIOD: Duration = Duration::from_secs(15);
 const MAX_TIMELINES: usize = 5;
 
 /// Consumer groups with their topics.
-pub(super) type Subscriptions = BTreeSet<(String, String)>;
+pub(super) type Subscriptions = Vec<(String, String)>;
 
 pub(super) enum RoundResult {
     /// It has the points that the service has visited after its last crash.
@@ -52,6 +53,7 @@ pub(super) struct Round<'a> {
     admin: Admin,
     broker: TestBroker,
     directory: TempDir,
+    service_output: OutputTail,
 }
 
 impl<'a> Round<'a> {
@@ -59,7 +61,8 @@ impl<'a> Round<'a> {
         let broker = TestBroker::start().await.context("cannot start the test's broker")?;
         let client = ClientOptions { request_timeout: options.timeout, ..ClientOptions::new(broker.name_servers()) };
         let admin = Admin::new(client.security(SecurityOptions::default()))?;
-        let round = Self { options, subscriptions, admin, broker, directory: TempDir::new()? };
+        let directory = TempDir::new()?;
+        let round = Self { options, subscriptions, admin, broker, directory, service_output: OutputTail::default() };
         if let Some(reset) = &options.reset {
             round.command("--reset", reset).run(options.timeout).await?.inspect_err(ScriptError::print_output)?;
         }
@@ -68,8 +71,7 @@ impl<'a> Round<'a> {
 
     /// Runs the service without a crash. Returns the points that it has visited, and what it consumes.
     pub(super) async fn learn(self) -> Result<(Vec<String>, Subscriptions)> {
-        let no_crash = CrashSequence::default();
-        let mut service = self.service(&no_crash);
+        let mut service = self.service(&CrashSequence::default());
         let result = Box::pin(self.learn_from(&mut service)).await;
         self.finish("Without a crash", service, result).await
     }
@@ -81,7 +83,7 @@ impl<'a> Round<'a> {
         self.finish(title, service, result).await
     }
 
-    async fn learn_from(&self, service: &mut Service<'_>) -> Result<(Vec<String>, Subscriptions)> {
+    async fn learn_from(&self, service: &mut CrashDriver) -> Result<(Vec<String>, Subscriptions)> {
         service.start()?;
         self.drive(service).await?;
         service.run_during(self.wait_for_first_visit()).await?;
@@ -98,18 +100,19 @@ impl<'a> Round<'a> {
         Ok((visits, subscriptions))
     }
 
-    async fn crash_and_check(&self, service: &mut Service<'_>) -> Result<RoundResult> {
+    async fn crash_and_check(&self, service: &mut CrashDriver) -> Result<RoundResult> {
         service.start()?;
         self.drive(service).await?;
         while service.has_planned_crash() {
             tokio::select! {
-                restarted = service.restart_after_crash() => restarted?,
+                crashed = service.wait_for_crash() => crashed?,
                 idle = self.wait_until_idle(UNREACHED_AFTER) => {
                     idle?;
                     service.run_during(self.check(CHECK_GRACE_PERIOD)).await?;
                     return Ok(RoundResult::Unreached);
                 }
             }
+            service.start()?;
         }
         service.run_during(self.check(CHECK_GRACE_PERIOD)).await?;
         let recovery_visits = self.visits(service.crashes())?;
@@ -118,7 +121,7 @@ impl<'a> Round<'a> {
     }
 
     /// Ends the round. After a failure it first prints the timelines, for which the service reads its inbox.
-    async fn finish<T>(&self, title: &str, mut service: Service<'_>, result: Result<T>) -> Result<T> {
+    async fn finish<T>(&self, title: &str, mut service: CrashDriver, result: Result<T>) -> Result<T> {
         if let Err(error) = &result {
             print_line(format_args!("{title}: FAILED"));
             if let Some(script) = error.downcast_ref::<ScriptError>() {
@@ -132,14 +135,14 @@ impl<'a> Round<'a> {
         }
         service.kill().await?;
         if result.is_err() {
-            service.output.print("--run");
+            self.service_output.print("--run");
         }
         self.admin.client().close();
         result
     }
 
     /// Runs the script until it succeeds or the service has crashed. Any other failure may mean that the service is still starting.
-    async fn drive(&self, service: &mut Service<'_>) -> Result<()> {
+    async fn drive(&self, service: &mut CrashDriver) -> Result<()> {
         let deadline = Instant::now() + self.options.timeout;
         let script = self.command("--drive", &self.options.drive);
         while service.crashes() == 0 {
@@ -149,7 +152,7 @@ impl<'a> Round<'a> {
             }
             let pause = async {
                 sleep(SCRIPT_RETRY_INTERVAL).await;
-                Ok(())
+                anyhow::Ok(())
             };
             service.run_during(pause).await?;
         }
@@ -195,7 +198,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    async fn deliver_again_and_check(&self, service: &mut Service<'_>, subscriptions: &Subscriptions) -> Result<()> {
+    async fn deliver_again_and_check(&self, service: &mut CrashDriver, subscriptions: &Subscriptions) -> Result<()> {
         service.run_during(self.wait_until_idle(SETTLED_AFTER)).await?;
         // A running consumer could commit its old offsets over the reset ones.
         service.kill().await?;
@@ -235,17 +238,12 @@ impl<'a> Round<'a> {
                 return Ok(Some(format!("a half message of group {} still has no verdict", half.group)));
             }
         }
-        for (group, topic) in self.current_subscriptions().await? {
-            if self.admin.progress(&group, Some(&topic)).await?.queues.iter().any(|queue| queue.lag() > 0) {
-                return Ok(Some(format!("group {group} still has not handled all messages of {topic}")));
-            }
-        }
-        Ok(None)
+        let behind = self.admin.lags(&self.subscriptions).await?.into_iter().find(|lag| lag.messages > 0);
+        Ok(behind.map(|lag| format!("group {} still has not handled all messages of {}", lag.group, lag.topic)))
     }
 
     async fn current_subscriptions(&self) -> Result<Subscriptions> {
-        let known = admin::lags(&self.admin, false).await?.into_iter().map(|lag| (lag.group, lag.topic));
-        Ok(known.chain(self.subscriptions.iter().cloned()).collect())
+        Ok(self.admin.lags(&self.subscriptions).await?.into_iter().map(|lag| (lag.group, lag.topic)).collect())
     }
 
     /// Returns the points that the service has visited after this many crashes.
@@ -285,11 +283,12 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    fn command(&self, flag: &'static str, line: &'a str) -> ShellCommand<'a> {
-        ShellCommand { flag, line, name_servers: self.broker.name_servers() }
+    fn command(&self, flag: &'static str, line: &str) -> ShellCommand {
+        ShellCommand { flag, line: line.to_owned(), name_servers: self.broker.name_servers() }
     }
 
-    fn service<'s>(&'s self, crashes: &'s CrashSequence) -> Service<'s> {
-        Service::new(self.command("--run", &self.options.run), self.directory.path(), crashes)
+    fn service(&self, crashes: &CrashSequence) -> CrashDriver {
+        let command = self.command("--run", &self.options.run);
+        command.into_service(self.directory.path().to_owned(), crashes, self.service_output.clone())
     }
 }

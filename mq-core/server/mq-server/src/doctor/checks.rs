@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mq_admin::GroupRateStatus;
+use mq_admin::{ConsumerLag, GroupRateStatus};
 use mq_broker::FlushDiskType;
 
 use super::CheckResult;
 use super::facts::{ClusterHealthFacts, PortProbe, PortState, StoreDirectoryStatus, SystemFacts};
-use crate::admin::ConsumerLag;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;

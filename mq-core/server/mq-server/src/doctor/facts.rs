@@ -8,14 +8,13 @@ use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use mq_admin::{Admin, GroupRateStatus};
+use mq_admin::{Admin, ConsumerLag, GroupRateStatus};
 use mq_auth::AuthenticationMode;
 use mq_broker::{BrokerConfig, ConfigError, FlushDiskType, Host};
 use mq_client::ClientOptions;
 use mq_store::{Backend, FileBackend};
 use rustix::process::{Resource, getrlimit};
 
-use crate::admin::{ConsumerLag, lags};
 use crate::credentials::ClientSecurityFlags;
 use crate::endpoint::{NodeFiles, StoreEndpoint};
 use crate::nodes;
@@ -255,7 +254,7 @@ async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
         }
     }
     Ok(ClusterHealthFacts {
-        lags: lags(admin, false).await?,
+        lags: admin.lags(&[]).await?,
         registration_warnings,
         mixed_group_warnings,
         throttles,
