@@ -9,6 +9,7 @@ use shop_platform::signature::Secret;
 use shop_simulators::command::SimulatorCommand;
 
 use crate::faults::Fault;
+use crate::replay::ShopVariant;
 use crate::stack::programs::{NAME_SERVER_PORT, PROXY_PORT, loopback};
 use crate::stack::up::BrokerNodeCount;
 use crate::stack::walk;
@@ -148,9 +149,7 @@ pub struct ReplayArgs {
 #[derive(Debug, Args)]
 pub struct RivalArgs {
     #[arg(long)]
-    pub send_in_transaction: bool,
-    #[arg(long)]
-    pub polled_outbox: bool,
+    pub variant: ShopVariant,
     #[command(flatten)]
     pub gateway: GatewayArgs,
     #[command(flatten)]

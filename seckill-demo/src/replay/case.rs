@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 use futures_util::FutureExt;
 use mq_admin::Admin;
 use mq_admin::explain::Stage;
@@ -123,11 +124,15 @@ impl CrashScenarioRunner {
             }
             return Err(error);
         }
+        let story_order = if point.name == AFTER_COMMIT { crashed_order } else { None };
+        self.finish(processes, story_order).await
+    }
+
+    /// Waits until the consumer has read everything, audits the tables and stops the processes.
+    async fn finish(&self, processes: CrashScenarioProcesses, story_order: Option<String>) -> Result<CaseResult> {
         self.wait_until_drained(red_packets::GROUP).await?;
         let mut story = Vec::new();
-        if point.name == AFTER_COMMIT
-            && let Some(order_id) = crashed_order
-        {
+        if let Some(order_id) = story_order {
             let admin = self.admin()?;
             story = retry("the order's timeline", || read_steps(&admin, &order_id)).await?;
             admin.client().close();
@@ -159,10 +164,7 @@ impl CrashScenarioRunner {
             topics::create(self.at.name_server, &events::TOPICS).await?;
         }
         self.start_consumer(&mut processes).await?;
-        self.wait_until_drained(red_packets::GROUP).await?;
-        let audit = tables::audit(&self.programs).await?;
-        processes.stop().await?;
-        Ok(CaseResult { audit, story: Vec::new() })
+        self.finish(processes, None).await
     }
 
     fn plan_crash(&self, point: &CrashPoint) -> Result<PlannedCrash> {
@@ -201,7 +203,7 @@ impl CrashScenarioRunner {
             catalogue::fill(at.orders).await?;
         } else {
             topics::create(at.name_server, &[events::ORDER_EVENTS]).await?;
-            processes.start(programs.rival_orders().args(self.rival_flag()), ReadinessProbe::Http(at.orders)).await?;
+            processes.start(programs.rival_orders().args(self.variant_flag()), ReadinessProbe::Http(at.orders)).await?;
         }
         Ok(processes)
     }
@@ -210,17 +212,13 @@ impl CrashScenarioRunner {
         let program = if self.variant == ShopVariant::Transactional {
             with_fast_checks(self.programs.red_packets())
         } else {
-            self.programs.rival_red_packets().args(self.rival_flag())
+            self.programs.rival_red_packets().args(self.variant_flag())
         };
         processes.start(program, ReadinessProbe::Http(self.at.red_packets)).await
     }
 
-    fn rival_flag(&self) -> Option<&'static str> {
-        match self.variant {
-            ShopVariant::SendInTransaction => Some("--send-in-transaction"),
-            ShopVariant::PolledOutbox => Some("--polled-outbox"),
-            ShopVariant::CommitThenSend | ShopVariant::Transactional => None,
-        }
+    fn variant_flag(&self) -> Option<String> {
+        self.variant.to_possible_value().map(|value| format!("--variant={}", value.get_name()))
     }
 
     /// Places and pays the orders. A failpoint fires after a fixed number of passes, so the first order's messages must
@@ -296,12 +294,14 @@ impl CrashScenarioRunner {
     /// Waits until the group has acknowledged every event, so that no further delivery can change its tables.
     pub(super) async fn wait_until_drained(&self, group: &str) -> Result<()> {
         let admin = self.admin()?;
+        let expected = [(group.to_owned(), events::ORDER_EVENTS.to_owned())];
         let drained = || async {
-            let ends = admin.client().ends(events::ORDER_EVENTS).await?;
-            // A topic has no route while its broker restarts, and its lag would count as zero.
-            ensure!(!ends.is_empty(), "the topic has no route");
-            let lag = admin.client().lag_before(group, &ends).await?;
-            ensure!(lag == 0, "{lag} messages are unread");
+            // A topic without a route has no queues, and its lag would count as zero.
+            admin.route(events::ORDER_EVENTS).await?;
+            let lags = admin.lags(&expected).await?;
+            let unread = lags.iter().find(|lag| lag.group == group && lag.topic == events::ORDER_EVENTS);
+            let unread = unread.map_or(0, |lag| lag.messages);
+            ensure!(unread == 0, "{unread} messages are unread");
             anyhow::Ok(())
         };
         retry(&format!("{group} to consume the events"), drained).await?;

@@ -218,11 +218,19 @@ mod tests {
 
     const HARMFUL: RedPacketAudit = RedPacketAudit { lost_minor: 88, doubled_minor: 88, invented_minor: 88 };
 
-    fn report(rivals: RedPacketAudit, ours: RedPacketAudit) -> CrashReplayReport {
+    /// `controls` is the result wherever harm is expected: that of the rivals, and ours after a lost disk without replicas.
+    fn report(controls: RedPacketAudit, ours: RedPacketAudit) -> CrashReplayReport {
         let mut rows: Vec<_> = POINTS.iter().map(CrashPointComparison::new).collect();
-        rows.retain(|row| row.point != NO_REPLICAS);
-        for result in rows.iter_mut().flat_map(|row| &mut row.results) {
-            result.audit = Some(if result.variant == ShopVariant::Transactional { ours } else { rivals });
+        for row in &mut rows {
+            for result in &mut row.results {
+                result.audit = Some(match result.variant {
+                    ShopVariant::Transactional if row.point == NO_REPLICAS => {
+                        RedPacketAudit { lost_minor: controls.lost_minor, ..ours }
+                    }
+                    ShopVariant::Transactional => ours,
+                    _ => controls,
+                });
+            }
         }
         CrashReplayReport::new(3, Vec::new(), rows)
     }
@@ -236,8 +244,8 @@ mod tests {
     #[test]
     fn every_claim_can_fail() {
         let verdicts = |report: CrashReplayReport| report.claims.iter().map(|claim| claim.holds).collect::<Vec<_>>();
-        assert_eq!(verdicts(report(HARMFUL, RedPacketAudit::default())), [true; 7]);
-        assert_eq!(verdicts(report(RedPacketAudit::default(), HARMFUL)), [false; 7]);
+        assert_eq!(verdicts(report(HARMFUL, RedPacketAudit::default())), [true; 8]);
+        assert_eq!(verdicts(report(RedPacketAudit::default(), HARMFUL)), [false; 8]);
     }
 
     #[test]

@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use clap::ValueEnum;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::CrashKind::{Kill, LostDisk, PowerCut};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum ShopVariant {
     /// The producer commits, and then sends with retries. The consumer works, and then acknowledges.
@@ -17,6 +18,7 @@ pub enum ShopVariant {
     /// The producer writes an outbox table, which it polls. The consumer's table has a unique key.
     PolledOutbox,
     /// Uses transactional messages and the inbox.
+    #[value(skip)]
     Transactional,
 }
 

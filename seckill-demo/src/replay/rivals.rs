@@ -21,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use txn_sdk::failpoints::reach;
 
 use super::outcome::PACKET_MINOR;
+use super::points::ShopVariant;
 use crate::config::RivalArgs;
 use crate::stack::shop::retry;
 
@@ -30,8 +31,7 @@ struct RivalOrders {
     db: DatabaseConnection,
     producer: Producer,
     gateway: GatewayClient,
-    send_in_transaction: bool,
-    uses_outbox: bool,
+    variant: ShopVariant,
 }
 
 /// Serves the gateway's webhook until shutdown.
@@ -41,16 +41,9 @@ pub async fn orders(args: RivalArgs, shutdown: CancellationToken) -> Result<()> 
     db.execute_unprepared("CREATE TABLE IF NOT EXISTS outbox (order_id TEXT PRIMARY KEY)").await?;
     let producer = Producer::builder(args.namesrv_addr.as_str()).group("rival-orders").build().await?;
     let gateway = GatewayClient::new(args.gateway.into(), Clock::system())?;
-    let _relay = args
-        .polled_outbox
+    let _relay = (args.variant == ShopVariant::PolledOutbox)
         .then(|| AbortOnDropHandle::new(mq_process::spawn(poll_outbox(db.clone(), producer.clone()))));
-    let orders = RivalOrders {
-        db,
-        producer,
-        gateway,
-        send_in_transaction: args.send_in_transaction,
-        uses_outbox: args.polled_outbox,
-    };
+    let orders = RivalOrders { db, producer, gateway, variant: args.variant };
     let router = Router::new().route("/gateway/webhook", post(webhook)).route("/readyz", get(http::alive));
     http::serve(args.listen.bind().await?, router.with_state(Arc::new(Mutex::new(orders))), shutdown).await;
     Ok(())
@@ -84,15 +77,15 @@ impl RivalOrders {
         if tx.execute_raw(insert).await?.rows_affected() == 0 {
             return Ok(tx.rollback().await?);
         }
-        if self.uses_outbox {
+        if self.variant == ShopVariant::PolledOutbox {
             tx.execute_raw(statement("INSERT INTO outbox VALUES (?)", order_id)).await?;
-        } else if self.send_in_transaction {
+        } else if self.variant == ShopVariant::SendInTransaction {
             send_with_retries(&self.producer, order_id).await?;
         }
         reach("rival-before-commit");
         tx.commit().await?;
         reach("rival-after-commit");
-        if !self.uses_outbox && !self.send_in_transaction {
+        if self.variant == ShopVariant::CommitThenSend {
             send_with_retries(&self.producer, order_id).await?;
         }
         Ok(())
@@ -132,7 +125,7 @@ async fn send_with_retries(producer: &Producer, order_id: &str) -> Result<()> {
 pub async fn red_packets(args: RivalArgs, shutdown: CancellationToken) -> Result<()> {
     let db = database::connect(&args.database_url).await?;
     db.execute_unprepared("CREATE TABLE IF NOT EXISTS red_packets (order_id TEXT, amount_minor BIGINT)").await?;
-    if args.polled_outbox {
+    if args.variant == ShopVariant::PolledOutbox {
         db.execute_unprepared("CREATE UNIQUE INDEX IF NOT EXISTS one_packet ON red_packets (order_id)").await?;
     }
     let insert = format!("INSERT OR IGNORE INTO red_packets VALUES (?, {PACKET_MINOR})");
