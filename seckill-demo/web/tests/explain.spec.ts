@@ -16,6 +16,8 @@ test("an order without a red packet shows its missing step, and a button repairs
   await inspect(page, "explain");
   await press(missing, "Start the service");
   await expect(page.getByText(/^red packet: /)).toBeVisible();
+  const payment = page.getByRole("group").filter({ hasText: "Order paid" });
+  await expect(payment).toContainText(/announced the message.*database saved the change.*broker learned/);
   await page.getByLabel("Show technical details").check();
   await expect(page.getByText("the inbox of red-packet has its row").first()).toBeVisible();
   await expect(page.getByText("No missing step found")).toBeVisible();

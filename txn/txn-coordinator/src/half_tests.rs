@@ -4,9 +4,9 @@ use mq_protocol::ext::ExtFields;
 use mq_protocol::header::Header;
 use mq_protocol::ids::{QueueOffset, UnixMillis};
 use mq_protocol::properties::Properties;
+use mq_protocol::transaction::{TxnActor, TxnEvent, TxnEventKind};
 
 use super::*;
-use crate::history::HistoryEntry;
 use crate::parked_copy::{history_in, parked_copy, resumed};
 
 fn prepared(properties: &[(&str, &str)]) -> Message {
@@ -176,11 +176,11 @@ fn half_message_can_be_checked_and_parked_with_maximum_properties() {
 
 #[test]
 fn parked_copy_truncates_its_history_when_it_does_not_fit() {
-    let entry = |n: i64, by: &str| HistoryEntry {
+    let entry = |n: i64, by: &str| TxnEvent {
         at: UnixMillis(n),
         half: HalfOffset(4),
-        by: by.to_owned(),
-        what: if n == 0 { "sent the half message".to_owned() } else { "sent verdict unknown".to_owned() },
+        kind: if n == 0 { TxnEventKind::HalfSent } else { TxnEventKind::CheckSent { attempt: 1 } },
+        by: TxnActor::Client(by.to_owned()),
     };
     let long = "ä|\u{1}\n".repeat(1_000);
     let all: Vec<_> = (0..100).map(|n| entry(n, &long)).collect();
@@ -188,10 +188,9 @@ fn parked_copy_truncates_its_history_when_it_does_not_fit() {
     let copy = parked_copy(&half, 15, None, &all);
     let read = history_in(&copy);
     assert_eq!((read.len(), read[0].at, read[1].at, read[32].at), (33, UnixMillis(0), UnixMillis(68), UnixMillis(99)));
-    assert!(
-        read.iter().all(|entry| entry.by.len() <= 96 && entry.by.starts_with("ä___ä") && entry.half == HalfOffset(4))
-    );
-    assert!(copy.properties.len() < 6_000, "{}", copy.properties.len());
+    let name = TxnActor::Client(long[..95].to_owned());
+    assert!(read.iter().all(|entry| entry.by == name && entry.half == HalfOffset(4)), "{read:?}");
+    assert!(copy.properties.len() < 12_000, "{}", copy.properties.len());
     let (again, _) = resumed(&stored(copy)).unwrap();
     assert!(history_in(&again).is_empty() && again.property("CHECKBACK_HALF").is_none());
     assert_eq!(again.prepared_transaction_offset, LogOffset(3_197_260), "it names the copy");

@@ -3,58 +3,29 @@
 //! parked, its history is written to the copy.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::fmt;
 use std::iter;
 use std::net::SocketAddr;
 
-use mq_protocol::body::TxnEvent;
 use mq_protocol::ids::UnixMillis;
+use mq_protocol::transaction::{TxnActor, TxnEvent, TxnEventKind};
 
-use crate::types::{ClientId, HalfOffset, ParkReason, RecordPosition, Verdict, VerdictRejection};
+use crate::types::{ClientId, HalfOffset};
 
 /// Number of events that are kept. They take some 6 MiB and have the whole history of 3,000 transactions with 15 checks
 /// each.
 const MAX_EVENTS: usize = 100_000;
 
-/// An event of a transaction, as text for operators.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HistoryEntry {
-    pub at: UnixMillis,
-    pub half: HalfOffset,
-    pub by: String,
-    pub what: String,
-}
-
 #[derive(Debug)]
 struct HistoryEvent {
     at: UnixMillis,
     half: HalfOffset,
-    what: HistoryEventKind,
+    kind: TxnEventKind,
     by: HistoryEventActor,
     /// The number of the previous event of the same half message.
     before: Option<u64>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HistoryEventKind {
-    CheckSent {
-        attempt: u32,
-    },
-    UncountedCheckSent,
-    NoProducer,
-    /// A verdict that ended the transaction, or "unknown".
-    VerdictReceived(Verdict),
-    /// A verdict that repeated the first one.
-    VerdictRepeated(Verdict),
-    VerdictRejected(Verdict, VerdictRejection),
-    /// The commit of this later message of its order key published it.
-    PublishedBySuccessor(RecordPosition),
-    Parked(ParkReason),
-    Resumed,
-    CheckRequested,
-}
-
-/// The client or operator that got a check or gave a verdict.
+/// A [`TxnActor`] that is recorded without an allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum HistoryEventActor {
     #[default]
@@ -64,32 +35,13 @@ pub(crate) enum HistoryEventActor {
     Operator(ClientId),
 }
 
-impl fmt::Display for HistoryEventActor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Broker => f.write_str(TxnEvent::THE_BROKER),
-            Self::Client(id) => f.write_str(id),
-            Self::Peer(address) => address.fmt(f),
-            Self::Operator(name) => write!(f, "{}{name}", TxnEvent::OPERATOR),
-        }
-    }
-}
-
-impl fmt::Display for HistoryEventKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::CheckSent { attempt } => write!(f, "was sent check {attempt}"),
-            Self::UncountedCheckSent => f.write_str(TxnEvent::UNCOUNTED_CHECK),
-            Self::NoProducer => f.write_str(TxnEvent::NO_PRODUCER),
-            Self::VerdictReceived(verdict) => write!(f, "{}{verdict}", TxnEvent::VERDICT),
-            Self::VerdictRepeated(verdict) => write!(f, "{}{verdict} again", TxnEvent::VERDICT),
-            Self::VerdictRejected(verdict, why) => {
-                write!(f, "{}{verdict}{}{why}", TxnEvent::VERDICT, TxnEvent::REJECTED)
-            }
-            Self::Parked(reason) => write!(f, "{}{reason}", TxnEvent::PARKED),
-            Self::PublishedBySuccessor(successor) => write!(f, "{}{successor}", TxnEvent::BY_SUCCESSOR),
-            Self::Resumed => f.write_str("resumed"),
-            Self::CheckRequested => f.write_str("requested a check"),
+impl From<&HistoryEventActor> for TxnActor {
+    fn from(actor: &HistoryEventActor) -> Self {
+        match actor {
+            HistoryEventActor::Broker => Self::Broker,
+            HistoryEventActor::Client(id) => Self::Client(id.to_string()),
+            HistoryEventActor::Peer(address) => Self::Client(address.to_string()),
+            HistoryEventActor::Operator(name) => Self::Operator(name.to_string()),
         }
     }
 }
@@ -104,7 +56,7 @@ pub(crate) struct TransactionHistory {
 }
 
 impl TransactionHistory {
-    pub(crate) fn record(&mut self, at: UnixMillis, half: HalfOffset, what: HistoryEventKind, by: HistoryEventActor) {
+    pub(crate) fn record(&mut self, at: UnixMillis, half: HalfOffset, kind: TxnEventKind, by: HistoryEventActor) {
         if self.events.len() == MAX_EVENTS
             && let Some(oldest) = self.events.pop_front()
         {
@@ -114,19 +66,19 @@ impl TransactionHistory {
             self.first += 1;
         }
         let before = self.last.insert(half, self.first + self.events.len() as u64);
-        self.events.push_back(HistoryEvent { at, half, what, by, before });
+        self.events.push_back(HistoryEvent { at, half, kind, by, before });
     }
 
     pub(crate) fn is_published_by_successor(&self, half: HalfOffset) -> bool {
-        self.events_of(half).any(|(_, event)| matches!(event.what, HistoryEventKind::PublishedBySuccessor(_)))
+        self.events_of(half).any(|(_, event)| matches!(event.kind, TxnEventKind::PublishedBySuccessor { .. }))
     }
 
     /// Returns the events of these half messages, oldest first.
-    pub(crate) fn entries_for(&self, half_messages: &[HalfOffset]) -> Vec<HistoryEntry> {
+    pub(crate) fn entries_for(&self, half_messages: &[HalfOffset]) -> Vec<TxnEvent> {
         let mut found = BTreeMap::new();
         for half in half_messages {
-            for (number, HistoryEvent { at, half, what, by, .. }) in self.events_of(*half) {
-                found.insert(number, HistoryEntry { at: *at, half: *half, by: by.to_string(), what: what.to_string() });
+            for (number, HistoryEvent { at, half, kind, by, .. }) in self.events_of(*half) {
+                found.insert(number, TxnEvent { at: *at, half: *half, kind: *kind, by: by.into() });
             }
         }
         found.into_values().collect()
@@ -134,8 +86,8 @@ impl TransactionHistory {
 
     /// Returns how often the broker checked these half messages. `None`: that is not remembered.
     pub(crate) fn checks(&self, half_messages: &[HalfOffset]) -> Option<u32> {
-        let attempt = |event: &HistoryEvent| match event.what {
-            HistoryEventKind::CheckSent { attempt } => Some(attempt),
+        let attempt = |event: &HistoryEvent| match event.kind {
+            TxnEventKind::CheckSent { attempt } => Some(attempt),
             _ => None,
         };
         half_messages.iter().flat_map(|half| self.events_of(*half)).filter_map(|(_, event)| attempt(event)).max()
@@ -159,7 +111,7 @@ mod tests {
     fn the_last_events_are_kept_and_no_more() {
         let mut history = TransactionHistory::default();
         for half in 0..MAX_EVENTS as u64 + 5 {
-            history.record(UnixMillis(0), HalfOffset(half), HistoryEventKind::NoProducer, HistoryEventActor::Broker);
+            history.record(UnixMillis(0), HalfOffset(half), TxnEventKind::NoProducer, HistoryEventActor::Broker);
         }
         assert_eq!((history.events.len(), history.last.len()), (MAX_EVENTS, MAX_EVENTS));
         assert_eq!((history.entries_for(&[HalfOffset(4)]).len(), history.entries_for(&[HalfOffset(5)]).len()), (0, 1));

@@ -3,6 +3,7 @@
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
+use mq_protocol::transaction::{TxnEvent, TxnEventKind};
 use mq_protocol::{ByteString, topic};
 use mq_store::{QueryKeyKind, QueueBounds, ReadError, TimeWindow};
 
@@ -11,7 +12,7 @@ use crate::driver::{CoordinatorInner, CoordinatorState};
 use crate::end::{EndError, EndRequest, EndResponse};
 use crate::engine::{ParkedCopyState, PendingTransaction, StateMachineInput};
 use crate::half::{self, QUEUE};
-use crate::history::{HistoryEntry, HistoryEventActor, HistoryEventKind};
+use crate::history::HistoryEventActor;
 use crate::moved_half::first_stored_at;
 use crate::parked_copy::{client_in, half_in, history_in};
 use crate::quarantine::QuarantinedHalf;
@@ -107,7 +108,7 @@ pub struct TransactionDetails {
     /// Its open half messages, with their parts.
     pub members: Vec<(HalfOffset, MessagePartNumber)>,
     /// Checks and responses, oldest first; the broker keeps the last 100,000 of all transactions, since its start.
-    pub history: Vec<HistoryEntry>,
+    pub history: Vec<TxnEvent>,
 }
 
 /// Why an operator's command was rejected.
@@ -221,7 +222,7 @@ impl Coordinator {
 
     /// Shows one parked half message, with all checks and responses about it: those on its copy, and later ones.
     /// `None`: the copy is not on disk.
-    pub fn show_parked(&self, copy: QueueOffset) -> Result<Option<(ParkedHalf, Vec<HistoryEntry>)>, ReadError> {
+    pub fn show_parked(&self, copy: QueueOffset) -> Result<Option<(ParkedHalf, Vec<TxnEvent>)>, ReadError> {
         let Some(copy) = copy_at(&self.0.store, copy)? else { return Ok(None) };
         let row = self.0.parked_row(&copy);
         let mut entries = history_in(&copy.message);
@@ -294,7 +295,7 @@ impl Coordinator {
             return Err(OperatorError::CheckLimitReached { half, checks: pending.checks });
         }
         state.apply(now, StateMachineInput::CheckNow(half));
-        state.history.record(now, half, HistoryEventKind::CheckRequested, HistoryEventActor::Operator(by.into()));
+        state.history.record(now, half, TxnEventKind::CheckRequested, HistoryEventActor::Operator(by.into()));
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic;
+use mq_protocol::transaction::TxnEventKind;
 use mq_store::{AppendError, QueueBounds, ReadError};
 
 use crate::coordinator::{Coordinator, StoredHalf};
@@ -17,7 +18,7 @@ use crate::driver::{CoordinatorInner, CoordinatorState};
 use crate::end::{EndError, EndResponse, VerdictEffect};
 use crate::engine::{ParkedCopyState, StateMachineInput};
 use crate::half::{QUEUE, real_message, transaction_in};
-use crate::history::{HistoryEventActor, HistoryEventKind};
+use crate::history::HistoryEventActor;
 use crate::parked_copy::{ResumeError, half_in, resumed, rolled_back};
 use crate::recovery::copy_at;
 use crate::txn_properties::read_properties;
@@ -126,7 +127,7 @@ impl Coordinator {
                 state.engine.index_ordered(RecordPosition::Half(at.into()), digest);
             }
             state.written_to = appended.end;
-            state.history.record(now, at.into(), HistoryEventKind::Resumed, HistoryEventActor::Operator(by.into()));
+            state.history.record(now, at.into(), TxnEventKind::Resumed, HistoryEventActor::Operator(by.into()));
             tracing::warn!(target: "audit", operator = by, copy = copy.0, half = at.0, "an operator resumed a transaction");
             half_messages.push(StoredHalf::new(new, &appended, None));
         }
@@ -169,7 +170,7 @@ impl Coordinator {
                 state.history.record(
                     now,
                     half,
-                    HistoryEventKind::VerdictReceived(verdict),
+                    TxnEventKind::VerdictReceived { verdict },
                     HistoryEventActor::Operator(by.into()),
                 )
             });

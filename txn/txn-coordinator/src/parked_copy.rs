@@ -4,17 +4,15 @@
 //! Whatever is made of a copy names it by its log offset in PREPARED_TX_OFFSET. So a start knows which copies were used,
 //! and none is used twice.
 
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use mq_protocol::body::TxnEvent;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::properties::{MAX_PROPERTIES_BYTES, name};
 use mq_protocol::record::{Message, StoredMessage};
-use mq_protocol::{ByteString, topic};
+use mq_protocol::transaction::{TxnActor, TxnEvent, TxnEventKind};
+use mq_protocol::{ByteString, body, topic};
 
 use crate::half::{HalfError, HalfTransactionFields, QUEUE, real_message, transaction_in};
-use crate::history::HistoryEntry;
 use crate::op::op_record;
 use crate::txn_properties::read_properties;
 use crate::types::{HalfOffset, ParkReason};
@@ -23,8 +21,6 @@ use crate::types::{HalfOffset, ParkReason};
 const MAX_HISTORY_ENTRIES: usize = 32;
 /// Longest name there. Names come from clients.
 const MAX_NAME_BYTES: usize = 96;
-/// Longest text of an event there. All texts of the broker are shorter.
-const MAX_EVENT_BYTES: usize = 160;
 
 /// Makes the copy for operators: the unchanged half message in the topic of parked half messages, with the reason, the
 /// sender and the checks and responses. If the properties get too long, the oldest checks and responses are left out.
@@ -33,7 +29,7 @@ pub(crate) fn parked_copy(
     half: &StoredMessage,
     checks: u32,
     reason: Option<ParkReason>,
-    entries: &[HistoryEntry],
+    entries: &[TxnEvent],
 ) -> Message {
     let mut properties = half.message.parsed_properties();
     properties.set(name::TRANSACTION_CHECK_TIMES, checks.to_string());
@@ -57,40 +53,34 @@ pub(crate) fn half_in(copy: &Message) -> Option<HalfOffset> {
     copy.property(name::PARKED_HALF)?.parse().ok().map(HalfOffset)
 }
 
-/// Writes one line `time|half|who|what` for each event.
-fn encode_history(entries: &[HistoryEntry]) -> String {
+/// Writes a line of JSON for each event. JSON escapes the control characters that separate properties.
+fn encode_history(events: &[TxnEvent]) -> String {
+    let has_sender = events.first().is_some_and(|first| first.kind == TxnEventKind::HalfSent);
+    let (first, rest) = events.split_at(usize::from(has_sender));
     let mut text = String::new();
-    let (first, rest) =
-        entries.split_at(usize::from(entries.first().is_some_and(|first| first.what == TxnEvent::SENT)));
-    for HistoryEntry { at, half, by, what } in
-        first.iter().chain(&rest[rest.len().saturating_sub(MAX_HISTORY_ENTRIES)..])
-    {
-        let (by, what) = (sanitize(by, MAX_NAME_BYTES), sanitize(what, MAX_EVENT_BYTES));
-        writeln!(text, "{}|{half}|{by}|{what}", at.0).expect("a string takes everything");
+    for event in first.iter().chain(&rest[rest.len().saturating_sub(MAX_HISTORY_ENTRIES)..]) {
+        let mut event = event.clone();
+        if let TxnActor::Client(name) | TxnActor::Operator(name) = &mut event.by {
+            name.truncate(name.floor_char_boundary(MAX_NAME_BYTES));
+        }
+        text.push_str(&String::from_utf8_lossy(&body::to_json(&event)));
+        text.push('\n');
     }
     text
 }
 
-/// Removes characters that separate fields, because names come from clients.
-fn sanitize(text: &str, max_bytes: usize) -> String {
-    let short = &text[..text.floor_char_boundary(max_bytes)];
-    short.chars().map(|character| if character == '|' || character.is_control() { '_' } else { character }).collect()
-}
-
 /// Reads the checks and responses from a copy, oldest first.
-pub(crate) fn history_in(copy: &Message) -> Vec<HistoryEntry> {
-    let entry = |line: &str| {
-        let mut fields = line.splitn(4, '|');
-        let at = UnixMillis(fields.next()?.parse().ok()?);
-        let half = HalfOffset(fields.next()?.parse().ok()?);
-        Some(HistoryEntry { at, half, by: fields.next()?.to_owned(), what: fields.next()?.to_owned() })
-    };
-    copy.property(name::PARKED_HISTORY).unwrap_or_default().lines().filter_map(entry).collect()
+pub(crate) fn history_in(copy: &Message) -> Vec<TxnEvent> {
+    let lines = copy.property(name::PARKED_HISTORY).unwrap_or_default().lines();
+    lines.filter_map(|line| body::from_json("transaction event", line.as_bytes()).ok()).collect()
 }
 
 /// Returns the client that sent the half message, from its copy.
 pub(crate) fn client_in(copy: &Message) -> Option<String> {
-    history_in(copy).into_iter().next().filter(|first| first.what == TxnEvent::SENT).map(|first| first.by)
+    match history_in(copy).into_iter().next()? {
+        TxnEvent { kind: TxnEventKind::HalfSent, by: TxnActor::Client(client), .. } => Some(client),
+        _ => None,
+    }
 }
 
 /// Why a message cannot be resumed.

@@ -9,13 +9,14 @@ use std::collections::HashSet;
 use mq_protocol::ids::{QueueOffset, UnixMillis};
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic;
+use mq_protocol::transaction::TxnEventKind;
 use mq_store::ReadError;
 
 use crate::driver::{CoordinatorInner, CoordinatorState, is_below_high_watermark};
 use crate::end::{EndError, TopicCheck, check_topic};
 use crate::engine::{StateMachineAction, TransactionStateMachine};
 use crate::half::{QUEUE, is_resumed, transaction_in};
-use crate::history::{HistoryEventActor, HistoryEventKind};
+use crate::history::HistoryEventActor;
 use crate::parked_actions::{check_complete, part};
 use crate::parked_copy::half_in;
 use crate::recovery::{copy_at, log_offset_in};
@@ -131,9 +132,9 @@ impl CoordinatorInner {
                 walk.steps.extend(state.engine.order_index().blocker_of(candidate.position).map(WalkStep::Visit));
             }
             WalkStep::Commit(candidate) => {
-                let event = HistoryEventKind::PublishedBySuccessor(walk.successor);
+                let event = TxnEventKind::PublishedBySuccessor { successor: walk.successor };
                 for half in self.commit_predecessor(state, candidate.position, now)? {
-                    state.history.record(now, half, event.clone(), HistoryEventActor::Broker);
+                    state.history.record(now, half, event, HistoryEventActor::Broker);
                 }
             }
         }

@@ -1,10 +1,10 @@
 //! Does what is due: sends checks, parks half messages, finishes outcomes.
 
-use mq_protocol::body::TxnEvent;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
 use mq_protocol::topic;
+use mq_protocol::transaction::{TxnActor, TxnEvent, TxnEventKind};
 use mq_store::ReadError;
 
 use crate::check_journal::{CheckCountEntry, LogAnchor};
@@ -12,7 +12,7 @@ use crate::coordinator::DueCheck;
 use crate::driver::{CoordinatorInner, CoordinatorState, is_below_high_watermark};
 use crate::engine::{CheckSettingsAndLimits, StateMachineAction, StateMachineInput};
 use crate::half;
-use crate::history::{HistoryEntry, HistoryEventActor, HistoryEventKind};
+use crate::history::HistoryEventActor;
 use crate::moved_half::first_stored_at;
 use crate::parked_copy::parked_copy;
 use crate::plan::{self, AppendPlan, TransactionMessages, TransactionTopics};
@@ -96,7 +96,7 @@ impl CoordinatorInner {
             let transaction = record.message.property(name::UNIQ_KEY);
             tracing::warn!(half = half.0, group, transaction, checks, %reason, "half message parked in {}", topic::CHECK_MAX_TIME);
             messages.push(parked_copy(&record, checks, Some(reason), &entries()));
-            state.history.record(now, *half, HistoryEventKind::Parked(reason), HistoryEventActor::Broker);
+            state.history.record(now, *half, TxnEventKind::Parked { reason }, HistoryEventActor::Broker);
         }
         Some(AppendPlan { messages, ends, outcome: Outcome::Parked, topics: TransactionTopics::new() })
     }
@@ -175,10 +175,10 @@ impl CoordinatorInner {
                 let what = match result {
                     // Only an extra check leaves attempts. It has the number of the next regular check.
                     CheckSendResult::Delivered => {
-                        HistoryEventKind::CheckSent { attempt: u32::from(after.checks) + u32::from(after.attempts > 0) }
+                        TxnEventKind::CheckSent { attempt: u32::from(after.checks) + u32::from(after.attempts > 0) }
                     }
-                    CheckSendResult::Unconfirmed => HistoryEventKind::UncountedCheckSent,
-                    CheckSendResult::NoProducer => HistoryEventKind::NoProducer,
+                    CheckSendResult::Unconfirmed => TxnEventKind::UncountedCheckSent,
+                    CheckSendResult::NoProducer => TxnEventKind::NoProducer,
                     CheckSendResult::Throttled => continue,
                 };
                 state.history.record(now, half, what, by);
@@ -230,7 +230,7 @@ fn attempts_per_save(rules: &CheckSettingsAndLimits) -> u32 {
     u32::try_from(attempts / 256).unwrap_or(u32::MAX).max(1)
 }
 
-fn sent(half: &StoredMessage, client: &ClientId) -> HistoryEntry {
+fn sent(half: &StoredMessage, client: &ClientId) -> TxnEvent {
     let (at, half) = (first_stored_at(half), half.queue_offset.into());
-    HistoryEntry { at, half, by: client.to_string(), what: TxnEvent::SENT.to_owned() }
+    TxnEvent { at, half, kind: TxnEventKind::HalfSent, by: TxnActor::Client(client.to_string()) }
 }

@@ -3,34 +3,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-use mq_protocol::body::TxnEvent;
+use mq_protocol::ByteString;
 use mq_protocol::fingerprint::MessageContentHash;
-use mq_protocol::ids::{QueueId, QueueOffset};
-use mq_protocol::{ByteString, sys_flag};
+pub use mq_protocol::ids::HalfOffset;
+pub use mq_protocol::transaction::{Outcome, ParkReason, RecordPosition, Verdict, VerdictRejection};
 use smallvec::SmallVec;
 use twox_hash::{XxHash3_64, XxHash3_128};
-
-/// The index of a half message in `RMQ_SYS_TRANS_HALF_TOPIC`, queue 0. Never an index of a user's queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct HalfOffset(pub u64);
-
-impl From<QueueOffset> for HalfOffset {
-    fn from(offset: QueueOffset) -> Self {
-        Self(offset.0)
-    }
-}
-
-impl From<HalfOffset> for QueueOffset {
-    fn from(offset: HalfOffset) -> Self {
-        Self(offset.0)
-    }
-}
-
-impl fmt::Display for HalfOffset {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// The client that sent a half message: it gets the checks first.
 pub type ClientId = Arc<str>;
@@ -147,73 +125,6 @@ pub(crate) struct PredecessorCandidate {
     pub(crate) id: OrderId,
 }
 
-/// The position of a parked copy or of a half message in its queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum RecordPosition {
-    Parked(QueueOffset),
-    Half(HalfOffset),
-}
-
-impl fmt::Display for RecordPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Parked(copy) => write!(f, "parked half message p{copy}"),
-            Self::Half(half) => write!(f, "half message {half}"),
-        }
-    }
-}
-
-/// What a producer says about its transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Commit,
-    Rollback,
-    /// The producer does not know yet. This changes nothing.
-    Unknown,
-}
-
-impl Verdict {
-    /// Reads the verdict from `commitOrRollback`, which has the transaction bits of a sys flag.
-    #[must_use]
-    pub fn from_wire(bits: i32) -> Option<Self> {
-        match bits {
-            sys_flag::TRANSACTION_COMMIT => Some(Self::Commit),
-            sys_flag::TRANSACTION_ROLLBACK => Some(Self::Rollback),
-            sys_flag::TRANSACTION_NONE => Some(Self::Unknown),
-            _ => None,
-        }
-    }
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Commit => "commit",
-            Self::Rollback => "rollback",
-            Self::Unknown => "unknown",
-        })
-    }
-}
-
-/// How a half message ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    Committed,
-    RolledBack,
-    /// Nobody gave a verdict; a copy waits in `TRANS_CHECK_MAX_TIME_TOPIC` for an operator.
-    Parked,
-}
-
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Committed => "committed",
-            Self::RolledBack => "rolled back",
-            Self::Parked => "parked",
-        })
-    }
-}
-
 /// What an operator did with a copy in `TRANS_CHECK_MAX_TIME_TOPIC`. This happens once. A copy without an entry waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParkedCopyOutcome {
@@ -229,34 +140,6 @@ impl fmt::Display for ParkedCopyOutcome {
             Self::Committed => "committed",
             Self::RolledBack => "rolled back",
             Self::Resumed => "resumed",
-        })
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ParkReason {
-    /// Every check that may be made was delivered, and none brought a verdict.
-    NoVerdict,
-    /// For the whole of `fileReservedTime` no check counted: the group had no client with a known checker.
-    NoProducer,
-}
-
-impl ParkReason {
-    /// Returns the name that the property has.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::NoVerdict => "no verdict",
-            Self::NoProducer => "no known checker connected",
-        }
-    }
-}
-
-impl fmt::Display for ParkReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoVerdict => "no check returned a verdict",
-            Self::NoProducer => "no producer with a known checker was connected",
         })
     }
 }
@@ -294,33 +177,4 @@ pub enum TxnErrorKind {
     Unavailable,
     /// The request matches no half message, or the disk cannot be read.
     Internal,
-}
-
-/// Why END_TRANSACTION changed nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum VerdictRejection {
-    #[error("there is no half message at this offset of the half queue")]
-    NoSuchHalf,
-    #[error("the half message is at another commit-log offset")]
-    WrongLogOffset,
-    #[error("the half message belongs to another producer group")]
-    WrongGroup,
-    #[error("the half message belongs to another topic")]
-    WrongTopic,
-    #[error("the half message belongs to another transaction")]
-    WrongTransaction,
-    #[error("the half message is not durable yet")]
-    NotDurable,
-    #[error(
-        "the broker has only {present} of the transaction's {total} messages: send the others first, or roll it back"
-    )]
-    Incomplete { present: u8, total: u8 },
-    #[error("the transaction is {already}{0}: its first outcome counts", already = TxnEvent::ALREADY)]
-    Contrary(Outcome),
-    #[error("its predecessor, {0}, is being parked or resumed: try again, or resume its parked parts")]
-    PredecessorNotReady(RecordPosition),
-    #[error("the broker has not yet read the half messages that may precede it: try again")]
-    PredecessorsNotLoaded,
-    #[error("it or a predecessor is ordered in queue {0} of a topic that was shrunk: give the topic that queue again")]
-    HomeQueueGone(QueueId),
 }

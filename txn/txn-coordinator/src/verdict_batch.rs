@@ -6,6 +6,7 @@ use mq_protocol::ByteString;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
+use mq_protocol::transaction::TxnEventKind;
 use mq_store::{AppendError, ReadError};
 use parking_lot::MutexGuard;
 
@@ -13,7 +14,7 @@ use crate::driver::{CoordinatorInner, CoordinatorState, is_below_high_watermark}
 use crate::end::{EndError, EndRequest, EndResponse, TopicCheck, VerdictEffect, check_topic};
 use crate::engine::{EndInput, StateMachineAction, StateMachineInput};
 use crate::half::{self, RealMessage};
-use crate::history::{HistoryEventActor, HistoryEventKind};
+use crate::history::HistoryEventActor;
 use crate::moved_half::{first_place, first_stored_at};
 use crate::plan::{self, AppendPlan, TransactionMessages, TransactionTopics};
 use crate::recovery::log_offset_of;
@@ -312,20 +313,20 @@ fn event(
     verdict: Verdict,
     decision: &Result<EndTransactionAction, EndError>,
     has_history: bool,
-) -> Option<HistoryEventKind> {
+) -> Option<TxnEventKind> {
     match decision {
-        Ok(EndTransactionAction::Append(_)) => has_history.then_some(HistoryEventKind::VerdictReceived(verdict)),
+        Ok(EndTransactionAction::Append(_)) => has_history.then_some(TxnEventKind::VerdictReceived { verdict }),
         Ok(EndTransactionAction::Respond(EndResponse { effect: VerdictEffect::Unknown, .. })) => {
-            Some(HistoryEventKind::VerdictReceived(verdict))
+            Some(TxnEventKind::VerdictReceived { verdict })
         }
-        Ok(EndTransactionAction::Respond(_)) => Some(HistoryEventKind::VerdictRepeated(verdict)),
+        Ok(EndTransactionAction::Respond(_)) => Some(TxnEventKind::VerdictRepeated { verdict }),
         // A rejection that matches no half message belongs to no transaction's history.
         Err(EndError::Rejected(
             rejection @ (VerdictRejection::Contrary(_)
             | VerdictRejection::Incomplete { .. }
             | VerdictRejection::PredecessorNotReady(_)
             | VerdictRejection::HomeQueueGone(_)),
-        )) => Some(HistoryEventKind::VerdictRejected(verdict, *rejection)),
+        )) => Some(TxnEventKind::VerdictRejected { verdict, reason: *rejection }),
         Err(_) => None,
     }
 }

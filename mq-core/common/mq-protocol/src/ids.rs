@@ -33,6 +33,10 @@ number! {
     QueueOffset(u64)
 }
 number! {
+    /// The index of a half message in `RMQ_SYS_TRANS_HALF_TOPIC`, queue 0. Never an index of a user's queue.
+    HalfOffset(u64)
+}
+number! {
     /// The number of a queue in its topic. The wire has an `int`, in which -1 means any queue. `QueueId` has no such
     /// value.
     QueueId(u32)
@@ -60,6 +64,18 @@ number! {
 number! {
     /// A random number in a replica's store directory, by which the controller recognises the directory.
     DirectoryToken(u64)
+}
+
+impl From<QueueOffset> for HalfOffset {
+    fn from(offset: QueueOffset) -> Self {
+        Self(offset.0)
+    }
+}
+
+impl From<HalfOffset> for QueueOffset {
+    fn from(offset: HalfOffset) -> Self {
+        Self(offset.0)
+    }
 }
 
 impl LogOffset {

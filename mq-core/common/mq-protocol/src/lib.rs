@@ -35,6 +35,7 @@ pub mod rejections;
 pub mod sys_flag;
 pub mod throttle;
 pub mod topic;
+pub mod transaction;
 pub mod unique_key;
 
 pub use bytes::{Bytes, BytesMut};

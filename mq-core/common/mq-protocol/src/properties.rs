@@ -94,7 +94,7 @@ pub mod name {
     /// On a parked copy: the offset of the half message in the half queue.
     pub const PARKED_HALF: &str = "CHECKBACK_HALF";
     /// On a parked copy: the sender of the half message, and its checks and responses.
-    pub const PARKED_HISTORY: &str = "CHECKBACK_TOLD";
+    pub const PARKED_HISTORY: &str = "CHECKBACK_HISTORY";
     /// On an open half message that was stored again to free its file: the store time and the log offset of its first
     /// record, and the log offset of its previous one.
     pub const MOVED_FROM: &str = "CHECKBACK_MOVED_FROM";

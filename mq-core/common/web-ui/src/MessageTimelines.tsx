@@ -9,6 +9,7 @@ import "./timeline.css";
 const STAGES = {
   cause: ["muted", ["Request", "请求"]],
   half: ["accent", ["Half message", "半消息"]],
+  commit: ["good", ["Commit", "提交"]],
   check: ["warn", ["Checkback", "回查"]],
   operator: ["warn", ["Operator", "人工操作"]],
   parked: ["bad", ["Parked", "已挂起"]],

@@ -16,7 +16,7 @@ fn harness() -> Harness<MemoryBackend> {
 
 fn history_lines(harness: &Harness<MemoryBackend>, half: HalfOffset) -> Vec<String> {
     let shown = harness.coordinator.show(half).unwrap().unwrap();
-    shown.history.iter().map(|event| format!("{}: {}", event.by, event.what)).collect()
+    shown.history.iter().map(|event| format!("{}: {}", event.by, event.kind)).collect()
 }
 
 #[test]

@@ -107,10 +107,10 @@ fn parked_copy_keeps_reason_and_history_after_a_restart() {
         let client = row.summary.client.as_deref();
         assert_eq!((row.checks, row.max_checks, client, row.state), (3, 3, Some("client-1"), ParkedCopyState::Parked));
         let (_, history) = harness.coordinator.show_parked(FIRST).unwrap().unwrap();
-        let history: Vec<_> = history.iter().map(|history| format!("{}: {}", history.by, history.what)).collect();
+        let history: Vec<_> = history.iter().map(|history| format!("{}: {}", history.by, history.kind)).collect();
         let mut expected = vec!["client-1: sent the half message".to_owned()];
         for check in 1..=3 {
-            expected.push(format!("{}: was sent check {check}", "c_1"));
+            expected.push(format!("c|1: was sent check {check}"));
             expected.push("10.1.1.1:99: sent verdict unknown".to_owned());
         }
         if !restarted {
@@ -264,7 +264,7 @@ fn operator_cannot_commit_an_incomplete_set() {
     harness.restart_on(harness.backend.clone());
     let (_, history) = harness.coordinator.show_parked(FIRST).unwrap().unwrap();
     let words = "sent verdict commit, rejected: the broker has only 1 of the transaction's 2 messages: send the others first, or roll it back";
-    assert!(history.iter().any(|history| history.what == words), "{history:?}");
+    assert!(history.iter().any(|history| history.kind.to_string() == words), "{history:?}");
     let rejected = harness.coordinator.resolve_parked(FIRST, Verdict::Commit, "eve").unwrap_err();
     assert!(matches!(rejected, ParkedActionError::Incomplete { present: 1, total: 2 }), "{rejected}");
     harness.coordinator.resolve_parked(FIRST, Verdict::Rollback, "eve").unwrap();

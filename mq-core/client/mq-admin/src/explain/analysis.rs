@@ -11,7 +11,7 @@ use mq_client::{TraceRecord, Verdict};
 use mq_protocol::ids::UnixMillis;
 
 use super::facts::{DelayedMessageFacts, MessageKeyFacts, SendCause};
-use super::{Explanation, MissingStep, PendingStep, Remedy, Stage, StepSource, TimelineStep};
+use super::{Explanation, MissingStep, PendingStep, Remedy, Stage, StepDetail, StepSource, TimelineStep};
 
 /// How many topics are named if nothing was found.
 const MAX_LISTED_TOPICS: usize = 5;
@@ -91,12 +91,26 @@ impl ExplanationBuilder<'_> {
     fn step(&mut self, message: &str, at: UnixMillis, stage: Stage, source: StepSource, what: impl Into<String>) {
         let message = message.to_owned();
         let what = what.into();
-        self.steps.push(TimelineStep { at, stage, message, what, effect: None, client: None, until: None, source });
+        self.steps.push(TimelineStep {
+            at,
+            stage,
+            message,
+            what,
+            detail: None,
+            effect: None,
+            client: None,
+            until: None,
+            source,
+        });
     }
 
     /// Names the client that caused the last step.
     fn by_client(&mut self, client: Option<&str>) {
         self.last_step().client = client.map(str::to_owned);
+    }
+
+    fn with_detail(&mut self, detail: StepDetail) {
+        self.last_step().detail = Some(detail);
     }
 
     fn last_step(&mut self) -> &mut TimelineStep {

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mq_client::TraceRecord;
-use mq_protocol::body::{InboxStatus, TxnDetails, TxnEvent};
+use mq_protocol::body::{InboxStatus, TxnDetails};
 use mq_protocol::fingerprint::MessageContentHash;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::throttle::GroupThrottle;
+use mq_protocol::transaction::TxnEvent;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct MessageKeyFacts {

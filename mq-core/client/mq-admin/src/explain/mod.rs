@@ -46,7 +46,11 @@ pub struct TimelineStep {
     pub stage: Stage,
     /// The message's unique key.
     pub message: String,
+    /// An English sentence for people. Programs read `stage` and `detail`.
     pub what: String,
+    /// What has happened, where the stage has several cases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub detail: Option<StepDetail>,
     /// The consumer's own description of what it has committed. `what` includes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub effect: Option<String>,
@@ -60,9 +64,20 @@ pub struct TimelineStep {
     pub source: StepSource,
 }
 
-impl TimelineStep {
-    /// How `what` ends if a group's position is past the message, and no trace or inbox confirms that it was handled.
-    pub const MAYBE_SKIPPED: &str = "the group acknowledged it at the first try, started after it, or was moved past it by a filter, a reset or a skip";
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub enum StepDetail {
+    /// A producer has sent the half message. Its database commits afterwards, if at all.
+    SentBeforeCommit,
+    /// A relay has sent the half message for a row of an outbox, which the database had committed before.
+    SentAfterCommit,
+    /// The broker has asked a producer for the verdict.
+    CheckSent,
+    Committed,
+    RolledBack,
+    /// A group's position is past the message, and no trace or inbox confirms that it was handled.
+    MaybeSkipped,
 }
 
 /// A delayed message before its delivery time, or a delivery that is not finished.

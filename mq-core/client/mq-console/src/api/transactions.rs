@@ -6,10 +6,9 @@ use axum::Json;
 use axum::extract::{Extension, Path, Query};
 use mq_admin::{HalfMessageResumeSummary, Master, ParkedHalfMessages, RuntimeStats};
 use mq_client::{CallError, ClientError};
-use mq_protocol::body::{
-    AuditLine, HalfMessageRow, TxnActionRequest, TxnEvent, TxnListQuery, TxnSelector, TxnState, TxnVerdict,
-};
+use mq_protocol::body::{AuditLine, HalfMessageRow, TxnActionRequest, TxnListQuery, TxnSelector, TxnState, TxnVerdict};
 use mq_protocol::codes::response;
+use mq_protocol::transaction::{TxnEvent, TxnEventKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -203,8 +202,10 @@ pub(crate) struct HalfMessageDetails {
 struct HalfMessageEvent {
     at: i64,
     half: u64,
+    kind: TxnEventKind,
+    /// `kind` in English words.
     what: String,
-    by: Option<String>,
+    by: String,
 }
 
 pub(crate) async fn details(
@@ -218,7 +219,13 @@ pub(crate) async fn details(
     let rows = shown
         .history
         .into_iter()
-        .map(|TxnEvent { at, half, what, by }| HalfMessageEvent { at, half, what, by })
+        .map(|TxnEvent { at, half, kind, by }| HalfMessageEvent {
+            at: at.0,
+            half: half.0,
+            kind,
+            what: kind.to_string(),
+            by: by.to_string(),
+        })
         .collect();
     let history = Table { rows, command: path.line(&console, "show").end() };
     Ok(Json(HalfMessageDetails { half: shown.half.into(), members: shown.members, history }))

@@ -6,6 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::transaction::TxnEvent;
+
 /// TXN_LIST (7001): half messages without a verdict, or copies of parked ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -144,54 +146,6 @@ pub struct TxnDetails {
     pub members: Vec<u64>,
     /// Events, oldest first, as far as the broker remembers them or the copy contains them.
     pub history: Vec<TxnEvent>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct TxnEvent {
-    pub at: i64,
-    pub half: u64,
-    /// A sentence.
-    pub what: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub by: Option<String>,
-}
-
-impl TxnEvent {
-    /// The value of `by` for the broker's own actions.
-    pub const THE_BROKER: &str = "the broker";
-    pub const OPERATOR: &str = "operator ";
-    /// The complete `what` of the first event: the client sent the half message.
-    pub const SENT: &str = "sent the half message";
-    /// The start of `what` for a producer's verdict. The verdict itself follows.
-    pub const VERDICT: &str = "sent verdict ";
-    /// A check went to a client that is not known to have a checker.
-    pub const UNCOUNTED_CHECK: &str = "was sent a check that does not count, because the client may have no checker";
-    /// A check found no client that could get it.
-    pub const NO_PRODUCER: &str = "check not sent: no producer connected";
-    /// Separates a verdict without effect from the reason.
-    pub const REJECTED: &str = ", rejected: ";
-    /// The start of that reason if the half message had another outcome already.
-    pub const ALREADY: &str = "already ";
-    /// The start of `what` for a parking. The reason follows.
-    pub const PARKED: &str = "parked: ";
-    /// The prefix of `what` if the commit of a later message with the same order key has published this one. The rest
-    /// of `what` identifies the later message.
-    pub const BY_SUCCESSOR: &str = "published by the commit of a successor, ";
-
-    /// Folds consecutive events with the same `what` and `by`. Returns the first event of each run with a text for the
-    /// whole run, such as `check not sent: no producer connected, 19 times in a row`.
-    #[must_use]
-    pub fn fold_repeats<'e>(events: impl IntoIterator<Item = &'e Self>) -> Vec<(&'e Self, String)> {
-        let events: Vec<&Self> = events.into_iter().collect();
-        events
-            .chunk_by(|one, next| one.what == next.what && one.by == next.by)
-            .map(|run| match run.len() {
-                1 => (run[0], run[0].what.clone()),
-                times => (run[0], format!("{}, {times} times in a row", run[0].what)),
-            })
-            .collect()
-    }
 }
 
 /// TXN_CHECK (7003), TXN_RESOLVE (7004) and TXN_RESUME (7005): an operator's action on one half message.

@@ -8,7 +8,8 @@ use mq_grpc_api::time::to_unix_millis;
 use mq_grpc_api::v2::TransactionResolution::{Commit, Rollback, Unspecified};
 use mq_grpc_api::v2::telemetry_command::Command;
 use mq_grpc_api::v2::{self, Code, MessageType, TransactionResolution};
-use mq_protocol::body::{TxnDetails, TxnEvent, TxnSelector, TxnState};
+use mq_protocol::body::{TxnDetails, TxnSelector, TxnState};
+use mq_protocol::transaction::TxnEventKind;
 use mq_store::ManualClock;
 use mq_test_support::{eventually, matching};
 
@@ -165,7 +166,7 @@ async fn sender_gets_every_check_although_only_a_plain_producer_has_listed_the_t
     assert_eq!(details(&cluster, 5).await.half.client.as_deref(), Some("sender"));
     assert_eq!(end(&mut sender, &id, Commit).await, Code::Ok);
     let last = details(&cluster, 6).await.history.pop().unwrap();
-    assert_eq!((last.by.as_deref(), &*last.what), (Some("sender"), "sent verdict commit"));
+    assert_eq!(format!("{} {}", last.by, last.kind), "sender sent verdict commit");
     let explanation = Box::pin(cluster.admin().explain("A", Some(TOPIC))).await.unwrap();
     assert!(explanation.timeline.iter().any(|step| step.client.as_deref() == Some("sender")), "{explanation:?}");
 }
@@ -212,7 +213,7 @@ async fn checks_of_a_new_producer_count_once_it_has_responded() {
         assert_eq!(next_check(&clock, &mut stream).await.transaction_id, id);
     }
     let shown = details(&cluster, 3).await;
-    assert_eq!((shown.half.checks, &*shown.history[0].what), (Some(0), TxnEvent::UNCOUNTED_CHECK));
+    assert_eq!((shown.half.checks, shown.history[0].kind), (Some(0), TxnEventKind::UncountedCheckSent));
     assert_eq!(end(&mut successor, &id, Unspecified).await, Code::Ok);
     // The response shows that the producer has a checker, so it gets an extra check, which does not count.
     assert!(matches!(stream.next().await, Ok(Command::RecoverOrphanedTransactionCommand(_))));

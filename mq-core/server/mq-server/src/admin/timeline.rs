@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use mq_admin::explain::{Explanation, MissingStep, PendingStep, Stage, StepSource, TimelineStep};
+use mq_admin::explain::{Explanation, MissingStep, PendingStep, Stage, StepDetail, StepSource, TimelineStep};
 use mq_client::UnixMillis;
 
 use super::{OutputTable, timestamp};
@@ -20,7 +20,7 @@ pub(super) fn table(explanation: &Explanation) -> OutputTable {
     let mut lines: Vec<String> =
         group_by(waiting, |one| (one.stage, shape(&one.what))).map(|same| formatter.waiting(&same)).collect();
     if waiting.is_empty() && missing.is_empty() {
-        let may_be_skipped = timeline.iter().any(|step| step.what.ends_with(TimelineStep::MAYBE_SKIPPED));
+        let may_be_skipped = timeline.iter().any(|step| step.detail == Some(StepDetail::MaybeSkipped));
         let caveat =
             if may_be_skipped { ", unless a group skipped it: only the group's position is known" } else { "" };
         lines.push(format!("nothing is missing{caveat}"));
@@ -228,6 +228,7 @@ mod tests {
             stage: Stage::Visible,
             message,
             what,
+            detail: None,
             effect: None,
             client: None,
             until: None,
@@ -256,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_position_alone_does_not_prove_that_nothing_is_missing() {
-        let timeline = vec![step("id-1", TimelineStep::MAYBE_SKIPPED.to_owned())];
+        let timeline = vec![TimelineStep { detail: Some(StepDetail::MaybeSkipped), ..step("id-1", String::new()) }];
         let table = table(&Explanation { timeline, ..Explanation::default() });
         assert!(table.remark_lines().any(|line| line.contains("unless a group skipped it")));
     }

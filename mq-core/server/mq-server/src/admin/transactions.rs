@@ -11,8 +11,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use mq_admin::{Admin, Master};
 use mq_client::UnixMillis;
 use mq_protocol::body::{
-    HalfMessageRow, TxnActionRequest, TxnDetails, TxnEvent, TxnListQuery, TxnPage, TxnSelector, TxnState, TxnVerdict,
+    HalfMessageRow, TxnActionRequest, TxnDetails, TxnListQuery, TxnPage, TxnSelector, TxnState, TxnVerdict,
 };
+use mq_protocol::transaction::{TxnActor, TxnEvent};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -377,22 +378,25 @@ fn details(TxnDetails { half, members, history }: &TxnDetails) -> Result<OutputT
     let members: Vec<String> = members.iter().map(ToString::to_string).collect();
     table.row(["members".into(), members.join(" ").into()]);
     for (event, what) in TxnEvent::fold_repeats(history) {
-        let by = event.by.as_ref().filter(|by| *by != TxnEvent::THE_BROKER);
-        let by = by.map(|by| format!("{by}: ")).unwrap_or_default();
-        table.row([timestamp::format(UnixMillis(event.at)), format!("{by}{what}").into()]);
+        let by = if event.by == TxnActor::Broker { String::new() } else { format!("{}: ", event.by) };
+        table.row([timestamp::format(event.at), format!("{by}{what}").into()]);
     }
     Ok(table)
 }
 
 #[cfg(test)]
 mod tests {
+    use mq_protocol::ids::HalfOffset;
+    use mq_protocol::transaction::TxnEventKind;
+
     use super::*;
 
     #[test]
     fn details_fold_repeated_events() {
-        let check = TxnEvent { what: TxnEvent::NO_PRODUCER.into(), ..TxnEvent::default() };
+        let check =
+            TxnEvent { at: UnixMillis(0), half: HalfOffset(7), kind: TxnEventKind::NoProducer, by: TxnActor::Broker };
         let output = details(&TxnDetails { history: vec![check; 3], ..TxnDetails::default() }).unwrap().render(120);
-        assert_eq!(output.matches(TxnEvent::NO_PRODUCER).count(), 1, "{output}");
+        assert_eq!(output.matches("no producer connected").count(), 1, "{output}");
         assert!(output.contains("3 times in a row"), "{output}");
     }
 }

@@ -120,12 +120,9 @@ impl TxnFixture {
 }
 
 fn history_text(shown: &Value) -> String {
-    let events = shown["history"].as_array().expect("a list").iter();
-    events
-        .map(|event| {
-            format!("{}: {}\n", event["by"].as_str().unwrap_or_default(), event["what"].as_str().unwrap_or_default())
-        })
-        .collect()
+    let events: Vec<mq_protocol::transaction::TxnEvent> =
+        serde_json::from_value(shown["history"].clone()).expect("events");
+    events.iter().map(|event| format!("{}: {}", event.by, event.kind)).collect::<Vec<_>>().join("\n")
 }
 
 fn audit(directory: &Path) -> Vec<(String, String, String)> {

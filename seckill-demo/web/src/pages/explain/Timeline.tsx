@@ -5,11 +5,14 @@ import { useState } from "react";
 import { Redirect } from "wouter";
 import { operator, visitor } from "../../api/clients";
 import { usePolled } from "../../api/live";
+import type { Orders } from "../../api/types";
 import { shortId } from "../../ui/format";
 import { outageSteps, paymentMessage } from "./outages";
 import { RemedyButton } from "./RemedyButton";
 import { missingSteps } from "./subscriptions";
 import { inWords, reasonInWords, TITLES } from "./words";
+
+type Row = Omit<Orders["TimelineStep"], "stage"> & { stage: Orders["Stage"] | "commit" };
 
 export function Timeline({ order }: { order: string }) {
   const t = useText();
@@ -47,10 +50,9 @@ export function Timeline({ order }: { order: string }) {
           return { ...step, why: t(...reasonInWords(step)), fix: step.fix && t(step.fix, "处理方法见技术细节。") };
         });
         const timeline = [
-          ...explanation.timeline.flatMap((step) => {
+          ...explanation.timeline.flatMap((step): Row[] => {
             if (showsDetails) return [{ ...step, what: step.what.replaceAll(order, shortId(order)) }];
-            const words = inWords(step);
-            return words ? [{ ...step, what: t(...words) }] : [];
+            return inWords(step, explanation.timeline).map(({ stage, text }) => ({ ...step, stage, what: t(...text) }));
           }),
           ...outageSteps(explanation, parts).map(({ text, ...step }) => ({ ...step, what: t(...text) })),
         ].sort((one, other) => one.at - other.at);

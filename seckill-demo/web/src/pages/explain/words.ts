@@ -44,15 +44,29 @@ const STEPS: Partial<Record<Orders["Stage"], Text>> = {
   deadLetter: ["A service gave up.", "有服务已放弃处理。"],
 };
 
-/** Returns nothing for a step that only an operator needs. */
-export function inWords({ stage, source, what, effect }: Orders["TimelineStep"]): Text | undefined {
-  if (source === "trace") return undefined;
-  if (effect) return [effect, effect.replace(/[a-z][a-z ]+/g, (word) => CHINESE[word] ?? word)];
-  if (what.includes("was sent check")) return ["The broker asked the shop what happened.", "消息代理向商城回查结果。"];
-  if (stage !== "verdict") return STEPS[stage];
-  return what.startsWith("committed")
-    ? ["The broker learned that the shop had saved the change.", "消息代理得知商城此前已保存变更。"]
-    : ["It was withdrawn.", "消息已撤回。"];
+const DETAILS: Partial<Record<Orders["StepDetail"], Text>> = {
+  checkSent: ["The broker asked the shop what happened.", "消息代理向商城回查结果。"],
+  committed: ["The broker learned that the shop had saved the change.", "消息代理得知商城此前已保存变更。"],
+  rolledBack: ["It was withdrawn.", "消息已撤回。"],
+};
+
+type Step = Orders["TimelineStep"];
+type Row = { stage: Step["stage"] | "commit"; text: Text };
+
+const COMMIT: Row = { stage: "commit", text: ["The shop's database saved the change.", "商城的数据库保存了变更。"] };
+
+/** Returns the rows of a step, and none if only an operator needs it. */
+export function inWords({ stage, source, detail, effect, message }: Step, timeline: Step[]): Row[] {
+  if (source === "trace") return [];
+  if (effect) return [{ stage, text: [effect, effect.replace(/[a-z][a-z ]+/g, (word) => CHINESE[word] ?? word)] }];
+  const text = (detail && DETAILS[detail]) ?? STEPS[stage];
+  if (!text) return [];
+  const row = { stage, text };
+  // No server records the time of the database's commit, but its place is known: right before or after the half message.
+  if (detail === "sentAfterCommit") return [COMMIT, row];
+  const own = timeline.filter((step) => step.message === message);
+  const isSaved = own.some((step) => step.detail === "committed") && own.every((step) => step.stage !== "operator");
+  return detail === "sentBeforeCommit" && isSaved ? [row, COMMIT] : [row];
 }
 
 const CHINESE_REASONS: Partial<Record<Orders["Stage"], string>> = {

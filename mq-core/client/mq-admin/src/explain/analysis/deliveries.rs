@@ -8,7 +8,7 @@ use mq_protocol::ids::UnixMillis;
 use mq_protocol::throttle::Pause;
 
 use super::super::facts::{GroupFacts, MessageFacts, RetryState};
-use super::super::{PendingStep, Remedy, Stage, StepSource, TimelineStep};
+use super::super::{PendingStep, Remedy, Stage, StepDetail, StepSource};
 use super::{ExplanationBuilder, SuggestedFix, clients, format_duration};
 
 impl ExplanationBuilder<'_> {
@@ -164,8 +164,12 @@ impl ExplanationBuilder<'_> {
         if is_settled || handled_at(traces, group).is_some() {
             return self.handled(message, facts, traces, "at the first try");
         }
-        let what = format!("the position of {group} is past it: {}", TimelineStep::MAYBE_SKIPPED);
+        let what = format!(
+            "the position of {group} is past it: the group acknowledged it at the first try, started after it, or was moved past \
+             it by a filter, a reset or a skip"
+        );
         self.step(&message.id, message.stored_at, Stage::Delivery, StepSource::Broker, what);
+        self.with_detail(StepDetail::MaybeSkipped);
         self.no_effect(message, facts);
     }
 

@@ -1,15 +1,13 @@
 //! Explains a transaction: its half messages, checks and verdict, and why a verdict is missing.
 
-use mq_protocol::body::{TxnDetails, TxnEvent, TxnState};
+use mq_protocol::body::{TxnDetails, TxnState};
 use mq_protocol::ids::UnixMillis;
+use mq_protocol::transaction::{TxnActor, TxnEvent, TxnEventKind, Verdict, VerdictRejection};
 
 use super::super::facts::{ArchivedOutcome, DelayedMessageFacts, MessageFacts, TransactionFacts};
-use super::super::{PendingStep, Remedy, Stage, StepSource};
+use super::super::{PendingStep, Remedy, Stage, StepDetail, StepSource};
 use super::{ExplanationBuilder, MAX_DELIVERY_DELAY, SuggestedFix, clients, format_duration, outbox_hint};
 
-const UNKNOWN: &str = "unknown";
-const ROLLBACK: &str = "rollback";
-const COMMIT: &str = "commit";
 const ROW_IS_PUBLISHED: &str = "another attempt of a relay has published its row of the outbox";
 
 impl ExplanationBuilder<'_> {
@@ -30,10 +28,11 @@ impl ExplanationBuilder<'_> {
             Some(TxnState::Committed) => {
                 let at = committed_at(half, visible, delayed).unwrap_or(last);
                 let what = match half.events(is_by_successor).last() {
-                    Some(event) => format!("committed: {}", event.what),
+                    Some(event) => format!("committed: {}", event.kind),
                     None => "committed".to_owned(),
                 };
                 self.step(id, at, Stage::Verdict, source, what);
+                self.with_detail(StepDetail::Committed);
                 // The broker reports a commit before the message is on disk and on its replicas.
                 if !is_published && self.now.since(at) <= MAX_DELIVERY_DELAY {
                     let what = format!("it is being published to {topic}");
@@ -46,8 +45,9 @@ impl ExplanationBuilder<'_> {
                 }
             }
             Some(TxnState::RolledBack) => {
-                let event = half.events(|event| has_verdict(event, ROLLBACK)).last();
+                let event = half.events(|event| has_verdict(event, Verdict::Rollback)).last();
                 self.step(id, last, Stage::Verdict, source, rolled_back(event, &half.group, is_row_published));
+                self.with_detail(StepDetail::RolledBack);
                 self.by_client(event.and_then(client));
                 if half.is_from_outbox && !is_published {
                     self.unpublished_row(id);
@@ -88,7 +88,8 @@ impl ExplanationBuilder<'_> {
             position_in_order(half)
         );
         self.step(id, half.stored_at, Stage::Half, StepSource::Log, what);
-        self.by_client(history.iter().find(|event| event.what == TxnEvent::SENT).and_then(client));
+        self.with_detail(if half.is_from_outbox { StepDetail::SentAfterCommit } else { StepDetail::SentBeforeCommit });
+        self.by_client(history.iter().find(|event| event.kind == TxnEventKind::HalfSent).and_then(client));
         for (at, number) in &half.resent {
             let why = match half.parked.iter().rev().find(|(parked_at, _)| parked_at <= at) {
                 _ if half.moved.contains(number) => "the broker moved it out of an archived file".to_owned(),
@@ -103,21 +104,28 @@ impl ExplanationBuilder<'_> {
                 format!("half message {number} for {topic} stored: {why}"),
             );
         }
-        let events =
-            history.iter().filter(|event| event.what != TxnEvent::SENT && !event.what.starts_with(TxnEvent::PARKED));
-        for (event, what) in TxnEvent::fold_repeats(events.filter(|event| !is_by_successor(event))) {
+        let has_own_step = |event: &TxnEvent| {
+            matches!(event.kind, TxnEventKind::HalfSent | TxnEventKind::Parked { .. }) || is_by_successor(event)
+        };
+        for (event, what) in TxnEvent::fold_repeats(history.iter().filter(|event| !has_own_step(event))) {
             let actor = actor(event, group).map(|actor| format!("{actor} ")).unwrap_or_default();
             let stage = if is_by_operator(event) { Stage::Operator } else { Stage::Check };
-            self.step(id, UnixMillis(event.at), stage, StepSource::Broker, format!("{actor}{what}"));
+            self.step(id, event.at, stage, StepSource::Broker, format!("{actor}{what}"));
             self.by_client(client(event));
+            if matches!(event.kind, TxnEventKind::CheckSent { .. }) {
+                self.with_detail(StepDetail::CheckSent);
+            }
         }
         for (at, copy) in &half.parked {
-            let by_then = history.iter().rev().filter(|event| event.at <= at.0);
-            let reason = by_then.filter_map(|event| event.what.strip_prefix(TxnEvent::PARKED)).next();
-            let reason = reason.map(|reason| format!(", because {reason}")).unwrap_or_default();
+            let mut by_then = history.iter().rev().filter(|event| event.at <= *at);
+            let reason = by_then.find_map(|event| match event.kind {
+                TxnEventKind::Parked { reason } => Some(format!(", because {reason}")),
+                _ => None,
+            });
+            let reason = reason.unwrap_or_default();
             self.step(id, *at, Stage::Parked, StepSource::Log, format!("parked{reason}: its copy is p{copy}"));
         }
-        let events = history.iter().map(|event| UnixMillis(event.at));
+        let events = history.iter().map(|event| event.at);
         events.chain(half.parked.iter().map(|(at, _)| *at)).fold(half.last().0, UnixMillis::max)
     }
 
@@ -130,19 +138,20 @@ impl ExplanationBuilder<'_> {
         let group = &half.group;
         let checks = half.shown.as_ref().and_then(|shown| shown.half.checks);
         let parked_at = half.parked.last().map_or(half.stored_at, |(at, _)| *at);
-        let is_too_late = |event: &TxnEvent| event.at >= parked_at.0 && event.what.contains(TxnEvent::ALREADY);
-        let (why, when) = if half.events(|event| is_rejection(event) && is_too_late(event)).next().is_some() {
+        let is_too_late =
+            |event: &TxnEvent| event.at >= parked_at && matches!(rejection(event), Some(VerdictRejection::Contrary(_)));
+        let (why, when) = if half.events(is_too_late).next().is_some() {
             let why = format!("producer group {group} reported the verdict only after that");
             (why, "it will report it again at the next check")
-        } else if let Some(event) = half.events(|event| is_incomplete(event) && event.at <= parked_at.0).last() {
-            (format!("producer group {group} {}", event.what), "once that is fixed")
+        } else if let Some(event) = half.events(|event| is_incomplete(event) && event.at <= parked_at).last() {
+            (format!("producer group {group} {}", event.kind), "once that is fixed")
         } else {
             let why = match checks {
                 Some(0) if had_uncounted_check(half) => format!(
                     "only clients of producer group {group} that may have no checker were asked; none gave a verdict"
                 ),
                 Some(0) => format!("no client of producer group {group} was online for the last checks"),
-                Some(_) if half.events(|event| has_verdict(event, UNKNOWN)).next().is_some() => {
+                Some(_) if half.events(|event| has_verdict(event, Verdict::Unknown)).next().is_some() => {
                     format!("producer group {group} responded, but never with a verdict")
                 }
                 Some(_) => format!("no client of producer group {group} responded"),
@@ -186,13 +195,12 @@ impl ExplanationBuilder<'_> {
         let then = if is_last { "without a verdict it is parked" } else { "the next check is due" };
         let next =
             next.map(|next| format!("; {then} in {}", format_duration(next.since(self.now)))).unwrap_or_default();
-        let is_response = |event: &TxnEvent| event.what.starts_with(TxnEvent::VERDICT) && !is_by_operator(event);
-        let response = half.events(|event| is_response(event) && event.at >= stored_at.0).last();
-        let is_unknown = response.is_some_and(|event| has_verdict(event, UNKNOWN));
+        let response = half.events(|event| is_response(event) && event.at >= stored_at).last();
+        let is_unknown = response.is_some_and(|event| has_verdict(event, Verdict::Unknown));
         let flag = self.broker_flag(half);
         let settle = format!("or settle it: `mq admin txn resolve {number}{flag} commit|rollback`");
         if let Some(event) = response.filter(|event| is_incomplete(event)) {
-            let why = format!("{so_far}: producer group {group} {}{next}", event.what);
+            let why = format!("{so_far}: producer group {group} {}{next}", event.kind);
             let fix = if half.order_key.is_some() {
                 format!("remove that cause, then `mq admin txn check {number}{flag}`")
             } else {
@@ -236,29 +244,39 @@ fn position_in_order(half: &TransactionFacts) -> String {
 }
 
 fn is_by_successor(event: &TxnEvent) -> bool {
-    event.what.starts_with(TxnEvent::BY_SUCCESSOR)
+    matches!(event.kind, TxnEventKind::PublishedBySuccessor { .. })
 }
 
 fn had_uncounted_check(half: &TransactionFacts) -> bool {
-    half.events(|event| event.what == TxnEvent::UNCOUNTED_CHECK).next().is_some()
+    half.events(|event| event.kind == TxnEventKind::UncountedCheckSent).next().is_some()
 }
 
 fn is_by_operator(event: &TxnEvent) -> bool {
-    event.by.as_ref().is_some_and(|by| by.starts_with(TxnEvent::OPERATOR))
+    matches!(event.by, TxnActor::Operator(_))
 }
 
-fn has_verdict(event: &TxnEvent, verdict: &str) -> bool {
-    event.what.strip_prefix(TxnEvent::VERDICT) == Some(verdict)
+fn has_verdict(event: &TxnEvent, verdict: Verdict) -> bool {
+    event.kind == TxnEventKind::VerdictReceived { verdict }
 }
 
-/// Says whether the event is a producer's verdict that the broker rejected.
-fn is_rejection(event: &TxnEvent) -> bool {
-    event.what.starts_with(TxnEvent::VERDICT) && event.what.contains(TxnEvent::REJECTED) && !is_by_operator(event)
+/// Says whether the event is a producer's verdict, whatever its effect was.
+fn is_response(event: &TxnEvent) -> bool {
+    use TxnEventKind::{VerdictReceived, VerdictRejected, VerdictRepeated};
+    matches!(event.kind, VerdictReceived { .. } | VerdictRepeated { .. } | VerdictRejected { .. })
+        && !is_by_operator(event)
+}
+
+/// Returns the reason if the event is a producer's verdict that the broker has rejected.
+fn rejection(event: &TxnEvent) -> Option<VerdictRejection> {
+    match event.kind {
+        TxnEventKind::VerdictRejected { reason, .. } if !is_by_operator(event) => Some(reason),
+        _ => None,
+    }
 }
 
 /// Says whether the event is a verdict that was rejected because a part, a predecessor or a queue is missing.
 fn is_incomplete(event: &TxnEvent) -> bool {
-    is_rejection(event) && !event.what.contains(TxnEvent::ALREADY)
+    rejection(event).is_some_and(|reason| !matches!(reason, VerdictRejection::Contrary(_)))
 }
 
 /// Returns the time of the commit. It stores the message in its topic, or in a timer topic if the message is delayed.
@@ -267,7 +285,7 @@ fn committed_at(
     visible: Option<&MessageFacts>,
     delayed: Option<&DelayedMessageFacts>,
 ) -> Option<UnixMillis> {
-    let reported = half.events(|event| has_verdict(event, COMMIT)).last().map(|event| UnixMillis(event.at));
+    let reported = half.events(|event| has_verdict(event, Verdict::Commit)).last().map(|event| event.at);
     delayed.map(|one| one.stored_at).or(reported).or(visible.map(|message| message.stored_at))
 }
 
@@ -279,13 +297,20 @@ fn rolled_back(event: Option<&TxnEvent>, group: &str, is_row_published: bool) ->
 }
 
 /// Names who acted: an operator, or the producer group for any of its clients. `None` for the broker's own actions.
-fn actor<'a>(event: &'a TxnEvent, group: &'a str) -> Option<&'a str> {
-    if is_by_operator(event) { event.by.as_deref() } else { client(event).map(|_| group) }
+fn actor(event: &TxnEvent, group: &str) -> Option<String> {
+    match event.by {
+        TxnActor::Broker => None,
+        TxnActor::Client(_) => Some(group.to_owned()),
+        TxnActor::Operator(_) => Some(event.by.to_string()),
+    }
 }
 
 /// Returns the id or address of the client that acted. `None` for the broker and for operators.
 fn client(event: &TxnEvent) -> Option<&str> {
-    event.by.as_deref().filter(|by| *by != TxnEvent::THE_BROKER && !is_by_operator(event))
+    match &event.by {
+        TxnActor::Client(client) => Some(client),
+        TxnActor::Broker | TxnActor::Operator(_) => None,
+    }
 }
 
 /// Returns the transaction's state. `None`: the broker does not report it.

@@ -68,7 +68,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
                 let half = open(facts);
                 status(half).checks = Some(0);
                 let history = &mut half.shown.as_mut().expect("the broker reports it").history;
-                history.push(event(NOW - 5_000, 7, INCOMPLETE, "operator alice (127.0.0.1:5)"));
+                history.push(event(NOW - 5_000, INCOMPLETE, alice()));
             },
             Some((Stage::Verdict, "the producer has not reported a verdict", "mq admin txn check 7")),
         ),
@@ -84,7 +84,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             |facts| {
                 let half = open(facts);
                 status(half).next_check_at = Some(NOW + 9_000);
-                add_event(half, NOW - 5_000, "sent verdict unknown");
+                add_event(half, NOW - 5_000, UNKNOWN);
             },
             Some((Stage::Verdict, "shop responds `unknown`: the transaction is not over", "wait;")),
         ),
@@ -100,7 +100,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             "parked, and known since",
             |facts| {
                 let half = parked(facts);
-                add_event(half, 11_500, "sent verdict unknown");
+                add_event(half, 11_500, UNKNOWN);
                 add_event(half, NOW + 500, LATE);
             },
             Some((
@@ -159,7 +159,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
         ),
         (
             "parked, because nobody knew",
-            |facts| add_event(parked(facts), 11_500, "sent verdict unknown"),
+            |facts| add_event(parked(facts), 11_500, UNKNOWN),
             Some((
                 Stage::Verdict,
                 "parked after 3 checks: producer group shop responded, but never with a verdict",
@@ -176,7 +176,7 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
             |facts| {
                 let half = parked(facts);
                 status(half).checks = Some(0);
-                add_event(half, 11_500, TxnEvent::UNCOUNTED_CHECK);
+                add_event(half, 11_500, TxnEventKind::UncountedCheckSent);
             },
             Some((Stage::Verdict, "parked: only clients of producer group shop that may", "mq admin txn resume p2")),
         ),

@@ -4,7 +4,9 @@ mod missing;
 mod timeline;
 
 use mq_client::{TracedMessage, TracedMessageKind};
-use mq_protocol::body::{HalfMessageRow, InboxStatus, TxnDetails, TxnEvent, TxnState};
+use mq_protocol::body::{HalfMessageRow, InboxStatus, TxnDetails, TxnState};
+use mq_protocol::ids::HalfOffset;
+use mq_protocol::transaction::{self, Outcome, TxnActor, TxnEvent, TxnEventKind, VerdictRejection};
 
 use super::*;
 use crate::explain::facts::{
@@ -13,8 +15,16 @@ use crate::explain::facts::{
 
 const NOW: i64 = 1_000_000;
 const IN_12_S: RetryState = RetryState::Delayed(Some(UnixMillis(NOW + 12_000)));
-const LATE: &str = "sent verdict commit, rejected: the transaction is already parked: its first outcome counts";
-const INCOMPLETE: &str = "sent verdict commit, rejected: the broker has only 1 of the transaction's 2 messages: send the others first, or roll it back";
+const CHECK: TxnEventKind = TxnEventKind::CheckSent { attempt: 1 };
+const COMMIT: TxnEventKind = TxnEventKind::VerdictReceived { verdict: transaction::Verdict::Commit };
+const ROLLBACK: TxnEventKind = TxnEventKind::VerdictReceived { verdict: transaction::Verdict::Rollback };
+const UNKNOWN: TxnEventKind = TxnEventKind::VerdictReceived { verdict: transaction::Verdict::Unknown };
+const LATE: TxnEventKind = rejected_commit(VerdictRejection::Contrary(Outcome::Parked));
+const INCOMPLETE: TxnEventKind = rejected_commit(VerdictRejection::Incomplete { present: 1, total: 2 });
+
+const fn rejected_commit(reason: VerdictRejection) -> TxnEventKind {
+    TxnEventKind::VerdictRejected { verdict: transaction::Verdict::Commit, reason }
+}
 
 /// A transaction that was committed, and consumed by one group.
 fn consumed_transaction() -> MessageKeyFacts {
@@ -27,7 +37,7 @@ fn consumed_transaction() -> MessageKeyFacts {
         max_checks: Some(15),
         ..HalfMessageRow::default()
     };
-    let check = TxnEvent { at: 11_000, half: 7, what: "was sent check 1".into(), by: Some("shop-1".into()) };
+    let check = event(11_000, CHECK, client("shop-1"));
     let half = TransactionFacts {
         id: "K1".into(),
         fingerprint: Default::default(),
@@ -93,12 +103,20 @@ fn status(half: &mut TransactionFacts) -> &mut HalfMessageRow {
     &mut half.shown.as_mut().expect("the broker reports it").half
 }
 
-fn event(at: i64, half: u64, what: &str, by: &str) -> TxnEvent {
-    TxnEvent { at, half, what: what.into(), by: Some(by.into()) }
+fn event(at: i64, kind: TxnEventKind, by: TxnActor) -> TxnEvent {
+    TxnEvent { at: UnixMillis(at), half: HalfOffset(7), kind, by }
 }
 
-fn add_event(half: &mut TransactionFacts, at: i64, what: &str) {
-    half.shown.as_mut().expect("the broker reports it").history.push(event(at, 7, what, "shop-1"));
+fn client(id: &str) -> TxnActor {
+    TxnActor::Client(id.into())
+}
+
+fn alice() -> TxnActor {
+    TxnActor::Operator("alice (127.0.0.1:5)".into())
+}
+
+fn add_event(half: &mut TransactionFacts, at: i64, kind: TxnEventKind) {
+    half.shown.as_mut().expect("the broker reports it").history.push(event(at, kind, client("shop-1")));
 }
 
 /// The message without a transaction, before its group handled it.

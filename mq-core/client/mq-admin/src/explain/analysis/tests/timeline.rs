@@ -1,10 +1,11 @@
 //! Tests the order and the words of a timeline, and its pending steps.
 
+use mq_protocol::transaction::{ParkReason, RecordPosition};
+
 use super::*;
 
 #[test]
 fn rollback_names_its_actor() {
-    let event_by = |what: &str, by: &str| TxnEvent { at: 12_000, half: 7, what: what.into(), by: Some(by.into()) };
     let verdict = |history: &[TxnEvent]| {
         let mut facts = consumed_transaction();
         facts.messages[0].id = "K2".into();
@@ -13,14 +14,13 @@ fn rollback_names_its_actor() {
         let steps = analyze(&facts).timeline;
         steps.into_iter().find(|step| step.stage == Stage::Verdict).expect("a verdict").what
     };
-    let alice = event_by("sent verdict rollback", "operator alice (127.0.0.1:5)");
     assert_eq!(verdict(&[]), "rolled back: nothing is published");
-    assert_eq!(verdict(&[alice]), "rolled back by operator alice (127.0.0.1:5): nothing is published");
     assert_eq!(
-        verdict(&[
-            event_by("sent verdict rollback", "shop-1"),
-            event_by("sent verdict commit, rejected: no", "shop-2")
-        ]),
+        verdict(&[event(12_000, ROLLBACK, alice())]),
+        "rolled back by operator alice (127.0.0.1:5): nothing is published"
+    );
+    assert_eq!(
+        verdict(&[event(12_000, ROLLBACK, client("shop-1")), event(12_000, LATE, client("shop-2"))]),
         "rolled back by shop: nothing is published"
     );
 }
@@ -34,10 +34,10 @@ fn timeline_is_in_time_order_when_a_half_was_parked_and_resumed() {
     (half.parked, half.resent) = (vec![(UnixMillis(20_000), 2)], vec![(UnixMillis(30_000), 9)]);
     (status(half).state, status(half).parts) = (TxnState::RolledBack, 1);
     half.shown.as_mut().expect("the broker reports it").history = vec![
-        event(10_000, 7, "sent the half message", "shop-0"),
-        event(11_000, 7, "was sent check 1", "shop-1"),
-        event(12_000, 7, "sent verdict unknown", "127.0.0.1:5"),
-        event(20_000, 7, "parked: no check returned a verdict", TxnEvent::THE_BROKER),
+        event(10_000, TxnEventKind::HalfSent, client("shop-0")),
+        event(11_000, CHECK, client("shop-1")),
+        event(12_000, UNKNOWN, client("127.0.0.1:5")),
+        event(20_000, TxnEventKind::Parked { reason: ParkReason::NoVerdict }, TxnActor::Broker),
     ];
     let describe = |facts: &MessageKeyFacts| {
         let steps = analyze(facts).timeline.into_iter();
@@ -66,8 +66,8 @@ fn ordered_message_names_its_predecessor_and_the_successor_that_published_it() {
     let half = &mut facts.transactions[0];
     half.order_key = Some("account-7".into());
     half.predecessor = Some("T0".into());
-    let what = format!("{}half message 9", TxnEvent::BY_SUCCESSOR);
-    half.shown.as_mut().expect("the broker reports it").history = vec![event(12_000, 7, &what, TxnEvent::THE_BROKER)];
+    let published = TxnEventKind::PublishedBySuccessor { successor: RecordPosition::Half(HalfOffset(9)) };
+    half.shown.as_mut().expect("the broker reports it").history = vec![event(12_000, published, TxnActor::Broker)];
     let steps = analyze(&facts).timeline;
     assert!(steps[0].what.ends_with("; for order key account-7, its transaction T1 follows T0"), "{}", steps[0].what);
     assert_eq!(steps[1].what, "committed: published by the commit of a successor, half message 9");
@@ -76,22 +76,40 @@ fn ordered_message_names_its_predecessor_and_the_successor_that_published_it() {
 #[test]
 fn repeated_events_are_one_step() {
     let mut facts = consumed_transaction();
-    let nobody = |at| TxnEvent { at, half: 7, what: "no producer connected".into(), by: Some("the broker".into()) };
+    let nobody = |at| event(at, TxnEventKind::NoProducer, TxnActor::Broker);
     let history = &mut facts.transactions[0].shown.as_mut().expect("the broker reports it").history;
     history.splice(0..0, (1..=19).map(|n| nobody(10_000 + n)));
     let checks = analyze(&facts).timeline.into_iter().filter(|step| step.stage == Stage::Check);
     let checks: Vec<String> = checks.map(|step| step.what).collect();
-    assert_eq!(checks, ["no producer connected, 19 times in a row", "shop was sent check 1"]);
+    assert_eq!(checks, ["check not sent: no producer connected, 19 times in a row", "shop was sent check 1"]);
 }
 
 #[test]
 fn operator_action_is_not_a_check() {
     let mut facts = consumed_transaction();
-    let commit = event(11_500, 7, "sent verdict commit", "operator alice (127.0.0.1:5)");
+    let commit = event(11_500, COMMIT, alice());
     facts.transactions[0].shown.as_mut().expect("the broker reports it").history.push(commit);
     let steps = analyze(&facts).timeline.into_iter().map(|step| (step.stage, step.what));
     let by_operator: Vec<_> = steps.filter(|(stage, _)| *stage == Stage::Operator).collect();
     assert_eq!(by_operator, [(Stage::Operator, "operator alice (127.0.0.1:5) sent verdict commit".to_owned())]);
+}
+
+#[test]
+fn client_whose_id_reads_like_an_operator_is_still_a_client() {
+    let mut facts = consumed_transaction();
+    let unknown = event(11_500, UNKNOWN, client("operator alice"));
+    facts.transactions[0].shown.as_mut().expect("the broker reports it").history.push(unknown);
+    assert!(analyze(&facts).timeline.iter().all(|step| step.stage != Stage::Operator));
+}
+
+#[test]
+fn steps_of_a_transaction_have_details_for_programs() {
+    for (is_from_outbox, sent) in [(false, StepDetail::SentBeforeCommit), (true, StepDetail::SentAfterCommit)] {
+        let mut facts = consumed_transaction();
+        facts.transactions[0].is_from_outbox = is_from_outbox;
+        let details: Vec<_> = analyze(&facts).timeline.into_iter().filter_map(|step| step.detail).collect();
+        assert_eq!(details[..3], [sent, StepDetail::CheckSent, StepDetail::Committed]);
+    }
 }
 
 #[test]
@@ -178,7 +196,7 @@ fn the_verdict_of_a_delayed_transaction_has_the_time_of_its_commit() {
     facts.messages = consumed_transaction().messages;
     assert_eq!(verdict_at(&facts), 11_500, "it is out");
     facts.delayed.clear();
-    add_event(&mut facts.transactions[0], 11_600, "sent verdict commit");
+    add_event(&mut facts.transactions[0], 11_600, COMMIT);
     assert_eq!(verdict_at(&facts), 11_600, "by the broker's memory alone");
 }
 
@@ -256,7 +274,7 @@ fn a_traced_send_counts_as_published_only_if_the_message_was_visible_at_once() {
 fn a_message_that_is_not_visible_right_after_its_commit_is_waiting() {
     let mut facts = consumed_transaction();
     facts.messages.clear();
-    add_event(&mut facts.transactions[0], NOW - 20, "sent verdict commit");
+    add_event(&mut facts.transactions[0], NOW - 20, COMMIT);
     let explanation = analyze(&facts);
     assert_eq!(explanation.missing, []);
     assert_eq!(explanation.waiting[0].what, "it is being published to PAID");

@@ -6,6 +6,7 @@ import { address } from "../../ui/address";
 import { age, English, Name, State, Time, text } from "../../ui/format";
 import { Facts, TablePanel } from "../../ui/tables";
 import { CheckNow, Resolve, Resume, ResumeAll } from "./changes";
+import { inChinese } from "./events";
 import { Checks, type Half, STATES } from "./halfMessages";
 import { Audit } from "./Transactions";
 
@@ -40,7 +41,7 @@ export function Transaction(path: { broker: string; number: string }) {
               columns={[
                 [t("Time", "时间"), ({ at }) => <Time at={at} />],
                 [t("Who", "参与方"), ({ by }) => <code>{text(by)}</code>],
-                [t("Event", "事件"), ({ what }) => <English>{what}</English>],
+                [t("Event", "事件"), ({ what, kind }) => t(what, inChinese(kind))],
               ]}
             />
             <Audit broker={path.broker} transaction={half.transactionId} />

@@ -18,10 +18,11 @@ use mq_protocol::ids::{LogOffset, QueueOffset};
 use mq_protocol::message_id::parse_offset_id;
 use mq_protocol::properties::name;
 use mq_protocol::topic;
+use mq_protocol::transaction::TxnEvent;
 use serde::Serialize;
 use txn_coordinator::{
-    Coordinator, HalfOffset, HalfSummary, HistoryEntry, Outcome, Page, ParkedActionError, ParkedHalf, PendingQuery,
-    ResumeError, TransactionDetails, Verdict, VerdictEffect,
+    Coordinator, HalfOffset, HalfSummary, Outcome, Page, ParkedActionError, ParkedHalf, PendingQuery, ResumeError,
+    TransactionDetails, Verdict, VerdictEffect,
 };
 
 use crate::broker::{AuditRecorder, Broker, LeaderState, Log, ReplicationState, Target};
@@ -31,7 +32,7 @@ use crate::peers::connection::Connection;
 use crate::service::completion::ready;
 use crate::service::{Operation, PendingResult, Service};
 pub(super) use repeat_audit::audit_repeat;
-use rows::{events, parked_row, quarantined_row, row};
+use rows::{parked_row, quarantined_row, row};
 
 /// Timeout for writes of a broker without slaves.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -179,14 +180,14 @@ fn show(store_host: SocketAddr, coordinator: &Coordinator, name: &TxnSelector) -
     if let TxnActionTarget::Copy(copy) = target {
         let (row, history) = parked_details(coordinator, copy)?;
         let members = row.half.into_iter().map(|half| half.0).collect();
-        return Ok(TxnDetails { half: parked_row(store_host, row), members, history: events(history) });
+        return Ok(TxnDetails { half: parked_row(store_host, row), members, history });
     }
     let TxnActionTarget::Half(half) = target else { unreachable!("copies are shown above") };
     let TransactionDetails { half: pending, outcome, members, history } = details(coordinator, half)?;
     Ok(TxnDetails {
         half: row(store_host, pending, outcome),
         members: members.into_iter().map(|(half, _)| half.0).collect(),
-        history: events(history),
+        history,
     })
 }
 
@@ -225,10 +226,7 @@ fn details(coordinator: &Coordinator, half: HalfOffset) -> Result<TransactionDet
     coordinator.show(half)?.ok_or_else(none)
 }
 
-fn parked_details(
-    coordinator: &Coordinator,
-    copy: QueueOffset,
-) -> Result<(ParkedHalf, Vec<HistoryEntry>), BrokerError> {
+fn parked_details(coordinator: &Coordinator, copy: QueueOffset) -> Result<(ParkedHalf, Vec<TxnEvent>), BrokerError> {
     Ok(coordinator.show_parked(copy)?.ok_or(ParkedActionError::NotFound(copy))?)
 }
 

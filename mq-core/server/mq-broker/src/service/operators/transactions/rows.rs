@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use mq_protocol::body::{HalfMessageRow, QuarantinedHalfMessage, TxnEvent, TxnState};
+use mq_protocol::body::{HalfMessageRow, QuarantinedHalfMessage, TxnState};
 use mq_protocol::message_id::offset_id;
-use txn_coordinator::{HalfSummary, HistoryEntry, Outcome, ParkedCopyState, ParkedHalf, PendingHalf, QuarantinedHalf};
+use txn_coordinator::{HalfSummary, Outcome, ParkedCopyState, ParkedHalf, PendingHalf, QuarantinedHalf};
 
 fn state(outcome: Outcome) -> TxnState {
     match outcome {
@@ -68,9 +68,4 @@ pub(super) fn parked_row(store_host: SocketAddr, half: ParkedHalf) -> HalfMessag
 pub(super) fn quarantined_row(bad: QuarantinedHalf) -> QuarantinedHalfMessage {
     let QuarantinedHalf { half, log_offset, reason, at } = bad;
     QuarantinedHalfMessage { half: half.0, log_offset: log_offset.map(|at| at.0), reason, at: at.0 }
-}
-
-pub(super) fn events(history: Vec<HistoryEntry>) -> Vec<TxnEvent> {
-    let event = |HistoryEntry { at, half, by, what }| TxnEvent { at: at.0, half: half.0, what, by: Some(by) };
-    history.into_iter().map(event).collect()
 }
