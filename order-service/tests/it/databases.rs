@@ -4,7 +4,7 @@
 use std::process::Stdio;
 
 use mq_client::{Message, Producer};
-use mq_test_support::{equal, eventually};
+use mq_test_support::{Proxy, Upstream, equal, eventually};
 use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use order_service::schemas;
@@ -17,8 +17,6 @@ use shop_platform::http::http_client;
 use shop_platform::service::{Service, ServiceContext};
 use shop_platform::signature::Secret;
 use shop_platform::{database, events};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
@@ -258,10 +256,10 @@ async fn event_uses_no_retry_while_the_database_is_read_only() {
 async fn service_follows_its_address_to_a_new_primary() {
     let old = ShopDatabase::start(DatabaseKind::Postgres).await;
     old.migrate().await;
-    let address = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("postgres://shop:secret@{}/shop", address.local_addr().unwrap());
-    let (primary, port) = watch::channel(old.server.tcp().port);
-    tokio::spawn(forward(address, port));
+    let upstream = |server: &DatabaseServer| Upstream::Tcp(([127, 0, 0, 1], server.tcp().port).into());
+    // A redirect leaves the open connections where they are, as a change in DNS does.
+    let address = Proxy::start(upstream(&old.server));
+    let url = format!("postgres://shop:secret@{}/shop", address.address());
     let service = ServiceProcess::start(&url).await;
     let standby = block_in_place(|| old.server.start_standby()).unwrap();
 
@@ -269,7 +267,7 @@ async fn service_follows_its_address_to_a_new_primary() {
     service.until_failing_with("database_read_only").await;
     let new = database::connect(&standby.url(Some("shop"))).await.unwrap();
     new.execute_unprepared("SELECT pg_promote()").await.unwrap();
-    primary.send_replace(standby.tcp().port);
+    address.redirect(Some(upstream(&standby)));
     service.until_working().await;
 }
 
@@ -290,14 +288,5 @@ async fn task_is_not_dropped_because_a_demoted_primary_lacks_its_order() {
             metrics.lines().find_map(|line| line.strip_prefix(postponed)).filter(|count| *count != "0").map(drop)
         })
         .await;
-    }
-}
-
-/// Forwards each new connection to the current port. Open connections stay where they are, as after a change in DNS.
-async fn forward(listener: TcpListener, port: watch::Receiver<u16>) {
-    while let Ok((mut client, _)) = listener.accept().await {
-        let current = *port.borrow();
-        let mut server = TcpStream::connect(("127.0.0.1", current)).await.unwrap();
-        tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
     }
 }

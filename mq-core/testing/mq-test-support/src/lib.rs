@@ -1,4 +1,4 @@
-//! What the tests of every crate share: waiting for a condition, seeds, frame clients, test servers and golden files.
+//! What the tests of every crate share: waiting for a condition, seeds, frame clients, test servers, a proxy and golden files.
 //!
 //! It knows no broker, so the crates below `mq-testkit` can use it, too.
 
@@ -10,6 +10,7 @@ mod client;
 mod golden;
 mod ledger;
 mod pages;
+mod proxy;
 mod scripted_server;
 mod seed;
 mod server_thread;
@@ -21,6 +22,7 @@ pub use client::FrameClient;
 pub use golden::{assert_golden_json, assert_golden_text};
 pub use ledger::DeliveryLedger;
 pub use pages::{markdown_pages, workspace, workspace_files};
+pub use proxy::{ChunkAction, ChunkSource, Proxy, Upstream};
 pub use scripted_server::ScriptedServer;
 pub use seed::{CaseSampling, case_seed, test_seed};
 pub use server_thread::{ServerThread, listen_on_free_port};

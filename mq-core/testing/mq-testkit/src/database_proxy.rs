@@ -1,19 +1,12 @@
 //! A TCP proxy in front of a database server's Unix socket, which cuts one connection at a chosen point. It does not
 //! parse the protocols, and only searches their bytes.
 
-use std::io;
-use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UnixStream};
-use tokio::sync::{Notify, watch};
-use tokio_util::task::AbortOnDropHandle;
+use mq_test_support::{ChunkAction, ChunkSource, Proxy, Upstream};
 
-/// The largest chunk that is forwarded at once.
-const CHUNK_BYTES: usize = 64 << 10;
 /// PostgreSQL's CommandComplete message for COMMIT. A driver that has prepared the statement does not send its text again.
 const POSTGRES_COMMIT_RESPONSE: &[u8] = b"C\0\0\0\x0bCOMMIT\0";
 
@@ -33,75 +26,67 @@ pub enum ConnectionCutPoint {
 pub struct CuttingProxy {
     /// The URL of the database through the proxy.
     pub url: String,
-    state: Arc<ProxyState>,
-    _accepting: AbortOnDropHandle<()>,
+    proxy: Proxy,
+    armed: ArmedCut,
 }
 
-struct ProxyState {
-    /// The socket for new connections. `None`: they are closed at once.
-    server: watch::Sender<Option<PathBuf>>,
-    silence: Notify,
-    armed: Mutex<Option<ConnectionCutPoint>>,
-}
+/// The cut that has not happened yet. All connections share it.
+#[derive(Clone, Default)]
+struct ArmedCut(Arc<Mutex<Option<ConnectionCutPoint>>>);
 
 impl CuttingProxy {
     /// `socket_url` is the URL of a database on a server of [`crate::database`] that has no TCP endpoint.
-    pub async fn start(socket_url: &str) -> Result<Self> {
+    pub fn start(socket_url: &str) -> Result<Self> {
         let (base, query) = socket_url.split_once('?').unwrap_or((socket_url, ""));
-        let server = watch::Sender::new(Some(socket_path(socket_url)?));
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let mut url = base.replace("localhost", &listener.local_addr()?.to_string());
+        let armed = ArmedCut::default();
+        let shared = armed.clone();
+        let proxy = Proxy::with_filter(Upstream::Unix(socket_path(socket_url)?), move || {
+            let armed = shared.clone();
+            move |source, chunk: &mut Vec<u8>| armed.filter(source, chunk)
+        });
+        let mut url = base.replace("localhost", &proxy.address().to_string());
         let options = query.split('&').filter(|pair| !pair.starts_with("socket=") && !pair.starts_with("host="));
         for (index, pair) in options.enumerate() {
             url.push(if index == 0 { '?' } else { '&' });
             url.push_str(pair);
         }
-        let state = Arc::new(ProxyState { server, silence: Notify::new(), armed: Mutex::new(None) });
-        let shared = state.clone();
-        let accepting = tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                let state = shared.clone();
-                // Both sides are closed, however the connection ends.
-                tokio::spawn(async move { drop(state.forward(client).await) });
-            }
-        });
-        Ok(Self { url, state, _accepting: AbortOnDropHandle::new(accepting) })
+        Ok(Self { url, proxy, armed })
     }
 
     pub fn arm(&self, cut: ConnectionCutPoint) {
-        *self.state.armed() = Some(cut);
+        *self.armed.lock() = Some(cut);
     }
 
     /// The open connections stay open on both sides, and forward nothing from now on.
     pub fn silence_open_connections(&self) {
-        self.state.silence.notify_waiters();
+        self.proxy.silence();
     }
 
     /// Leads new connections to the server of another URL, or to none.
     pub fn redirect(&self, socket_url: Option<&str>) -> Result<()> {
-        self.state.server.send_replace(socket_url.map(socket_path).transpose()?);
+        self.proxy.redirect(socket_url.map(socket_path).transpose()?.map(Upstream::Unix));
         Ok(())
     }
 
     pub fn disarm(&self) {
-        *self.state.armed() = None;
+        *self.armed.lock() = None;
     }
 
     /// Returns true until a connection reaches the cut point.
     #[must_use]
     pub fn is_armed(&self) -> bool {
-        self.state.armed().is_some()
+        self.armed.lock().is_some()
     }
 }
 
-impl ProxyState {
-    fn armed(&self) -> MutexGuard<'_, Option<ConnectionCutPoint>> {
-        self.armed.lock().unwrap_or_else(PoisonError::into_inner)
+impl ArmedCut {
+    fn lock(&self) -> MutexGuard<'_, Option<ConnectionCutPoint>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the cut that applies to this chunk from a client.
     fn cut_at_request(&self, chunk: &[u8]) -> Option<ConnectionCutPoint> {
-        let mut armed = self.armed();
+        let mut armed = self.lock();
         match *armed {
             Some(ConnectionCutPoint::BeforeCommit | ConnectionCutPoint::AfterCommit) if has_commit(chunk) => {
                 armed.take()
@@ -117,49 +102,26 @@ impl ProxyState {
     }
 
     fn cuts_at_response(&self, chunk: &[u8]) -> bool {
-        let mut armed = self.armed();
+        let mut armed = self.lock();
         armed
             .take_if(|cut| *cut == ConnectionCutPoint::AfterCommit && contains(chunk, POSTGRES_COMMIT_RESPONSE))
             .is_some()
     }
 
-    async fn forward(&self, client: TcpStream) -> io::Result<()> {
-        let mut silence = std::pin::pin!(self.silence.notified());
-        let Some(server) = self.server.borrow().clone() else { return Ok(()) };
-        let server = UnixStream::connect(server).await?;
-        client.set_nodelay(true)?;
-        let (mut from_client, mut to_client) = client.into_split();
-        let (mut from_server, mut to_server) = server.into_split();
-        let mut request = vec![0; CHUNK_BYTES];
-        let mut response = vec![0; CHUNK_BYTES];
-        loop {
-            tokio::select! {
-                biased;
-                () = &mut silence => return std::future::pending().await,
-                bytes = from_client.read(&mut request) => {
-                    let chunk = &request[..bytes?];
-                    if chunk.is_empty() {
-                        return Ok(());
-                    }
-                    match self.cut_at_request(chunk) {
-                        None => to_server.write_all(chunk).await?,
-                        Some(ConnectionCutPoint::AfterCommit) => {
-                            to_server.write_all(chunk).await?;
-                            return from_server.read_u8().await.map(drop);
-                        }
-                        Some(ConnectionCutPoint::HangAt(_)) => return std::future::pending().await,
-                        Some(_) => return Ok(()),
-                    }
-                }
-                bytes = from_server.read(&mut response) => {
-                    let chunk = &response[..bytes?];
-                    if chunk.is_empty() || self.cuts_at_response(chunk) {
-                        return Ok(());
-                    }
-                    to_client.write_all(chunk).await?;
-                }
-            }
+    fn filter(&self, source: ChunkSource, chunk: &mut Vec<u8>) -> ChunkAction {
+        let cuts = match source {
+            ChunkSource::Server => self.cuts_at_response(chunk),
+            ChunkSource::Client => match self.cut_at_request(chunk) {
+                Some(ConnectionCutPoint::AfterCommit) => return ChunkAction::ForwardAndLoseResponse,
+                Some(ConnectionCutPoint::HangAt(_)) => return ChunkAction::Hang,
+                cut => cut.is_some(),
+            },
+        };
+        if cuts {
+            chunk.clear();
+            return ChunkAction::ForwardAndClose;
         }
+        ChunkAction::Forward
     }
 }
 

@@ -2,14 +2,14 @@
 //! `docs/how-to/backup.md`. Only the directories and the values of the variables differ from the page.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Output;
 
 use jiff::Timestamp;
 use mq_admin::Admin;
 use mq_client::ClientOptions;
-use mq_test_support::{equal, eventually};
+use mq_test_support::{Proxy, Upstream, equal, eventually};
 use mq_testkit::process::{shop_launcher, workspace_binary};
 use mq_testkit::s3::S3Server;
 use order_service::orders::tables::order;
@@ -25,7 +25,6 @@ use seckill_demo::stack::storage::{ShopDatabases, all_rows};
 use seckill_demo::stack::up::{BrokerNodeCount, ShopProcessStack, StackOptions, TimeToPay};
 use shop_platform::events;
 use shop_platform::http::http_client;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
@@ -43,40 +42,6 @@ fn commands(start: &str) -> Vec<&'static str> {
     let lines: Vec<_> = blocks.flat_map(str::lines).map(str::trim).filter(|line| line.starts_with(start)).collect();
     assert!(!lines.is_empty(), "the page has no command `{start}`");
     lines
-}
-
-/// Forwards connections to the S3 server, except during an outage.
-struct BucketProxy {
-    address: SocketAddr,
-    server: SocketAddr,
-    outage: CancellationToken,
-}
-
-impl BucketProxy {
-    async fn start(server: SocketAddr) -> Self {
-        let [port] = mq_net::free_ports().unwrap();
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.unwrap();
-        let proxy = Self { address: listener.local_addr().unwrap(), server, outage: CancellationToken::new() };
-        proxy.forward(listener);
-        proxy
-    }
-
-    fn forward(&self, listener: TcpListener) {
-        let (server, outage) = (self.server, self.outage.clone());
-        tokio::spawn(self.outage.clone().run_until_cancelled_owned(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                tokio::spawn(outage.clone().run_until_cancelled_owned(async move {
-                    let mut server = TcpStream::connect(server).await?;
-                    tokio::io::copy_bidirectional(&mut client, &mut server).await
-                }));
-            }
-        }));
-    }
-
-    async fn end_outage(&mut self) {
-        self.outage = CancellationToken::new();
-        self.forward(TcpListener::bind(self.address).await.unwrap());
-    }
 }
 
 /// A running shop, as its buyers and its operator see it.
@@ -191,11 +156,12 @@ async fn packet_ids(databases: &ShopDatabases) -> BTreeMap<String, String> {
     rows.into_iter().map(|packet| (packet.order_id, packet.id)).collect()
 }
 
-async fn lose_all_disks_and_follow_the_runbook(shop: &Shop, bucket: &mut BucketProxy) {
+async fn lose_all_disks_and_follow_the_runbook(shop: &Shop, bucket: &Proxy, server: SocketAddr) {
     let databases = ShopDatabases::open(&shop.programs).await.unwrap();
     let archived = shop.buy().await;
     shop.wait_for_upload().await;
-    bucket.outage.cancel();
+    bucket.redirect(None);
+    bucket.cut();
     let consumed = shop.buy().await;
     let issued = archived.len() + consumed.len();
     eventually("the orders have red packets", async || equal(packet_ids(&databases).await.len(), issued)).await;
@@ -204,7 +170,7 @@ async fn lose_all_disks_and_follow_the_runbook(shop: &Shop, bucket: &mut BucketP
     let packets_before = packet_ids(&databases).await;
     assert_eq!(packets_before.len(), issued);
     shop.destroy_brokers().await;
-    bucket.end_outage().await;
+    bucket.redirect(Some(Upstream::Tcp(server)));
 
     for client in CLIENTS.into_iter().filter(|client| *client != "red-packets") {
         shop.control.stop(client).await.unwrap();
@@ -245,7 +211,7 @@ async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
     let launcher = tokio::task::spawn_blocking(build).await.unwrap().unwrap();
     let bin = launcher.parent().unwrap().canonicalize().unwrap();
     let server = S3Server::start().await.unwrap();
-    let mut bucket = BucketProxy::start(server.address()).await;
+    let bucket = Proxy::start(Upstream::Tcp(server.address()));
     let directory = tempfile::tempdir().unwrap();
     let since = Timestamp::now();
     let options = StackOptions {
@@ -253,7 +219,7 @@ async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
         name_server: None,
         nodes: BrokerNodeCount::Three,
         brokers: 1,
-        broker_settings: S3Server::configuration_at(bucket.address) + "tieredStoreGroupCommitTimeout=1000\n",
+        broker_settings: S3Server::configuration_at(bucket.address()) + "tieredStoreGroupCommitTimeout=1000\n",
         program_directory: Some(bin.clone()),
         database: DatabaseKind::Sqlite,
         database_url: None,
@@ -275,7 +241,7 @@ async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
     };
     let never = CancellationToken::new();
     tokio::select! {
-        () = Box::pin(lose_all_disks_and_follow_the_runbook(&shop, &mut bucket)) => {}
+        () = Box::pin(lose_all_disks_and_follow_the_runbook(&shop, &bucket, server.address())) => {}
         ended = stack.run_until(&never) => panic!("the shop has ended: {ended:?}"),
     }
     stack.stop().await.unwrap();

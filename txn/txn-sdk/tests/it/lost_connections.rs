@@ -35,7 +35,7 @@ const SLOW: Duration = Duration::from_secs(17);
 /// Returns a database, a proxy before it, and the database through that proxy.
 async fn proxied(engine: DatabaseEngine) -> (ScratchDatabase, CuttingProxy, ScratchDatabase) {
     let direct = ScratchDatabase::with_orders(engine).await;
-    let proxy = CuttingProxy::start(direct.url()).await.unwrap();
+    let proxy = CuttingProxy::start(direct.url()).unwrap();
     let through_proxy = ScratchDatabase::at(engine, proxy.url.clone()).await;
     (direct, proxy, through_proxy)
 }

@@ -41,7 +41,7 @@ async fn proxy_before(place: &ScratchDatabase) -> Option<CuttingProxy> {
     if place.engine == DatabaseEngine::Sqlite {
         return None;
     }
-    Some(CuttingProxy::start(place.url()).await.unwrap())
+    Some(CuttingProxy::start(place.url()).unwrap())
 }
 
 async fn a_cut_within_the_commit_is_in_doubt_and_settled_by_the_checkback<D: TestDatabase>(engine: DatabaseEngine) {

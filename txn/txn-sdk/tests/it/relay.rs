@@ -265,7 +265,7 @@ async fn another_relay_takes_over_after_a_crash_or_a_stop<D: TestDatabase>(engin
 /// The server sees no end of that relay's connection, which holds the lock of the deleted row.
 async fn relay_that_vanishes_in_a_transaction_blocks_no_other<D: TestDatabase>(engine: DatabaseEngine) {
     let fixture = OutboxFixture::start(engine).await;
-    let proxy = CuttingProxy::start(fixture.database.url()).await.unwrap();
+    let proxy = CuttingProxy::start(fixture.database.url()).unwrap();
     let proxied = ScratchDatabase::at(engine, proxy.url.clone()).await;
     let _first = fixture.relay_on(proxied.open::<D>().await, RelayDatabaseOptions::default()).await;
     fixture.commit(plain_insert("first")).await;

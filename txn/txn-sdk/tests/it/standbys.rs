@@ -308,7 +308,7 @@ async fn watcher_does_not_publish_a_commit_that_only_a_demoted_primary_has() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_of_the_new_primary_does_not_count_for_a_connection_to_the_old_one() {
     let (broker, pair) = (FakeBroker::start().await, PostgresPrimaryAndStandby::start().await);
-    let address = CuttingProxy::start(pair.shop.url()).await.unwrap();
+    let address = CuttingProxy::start(pair.shop.url()).unwrap();
     let pool = <PgPool as TestDatabase>::open(&address.url, TestPoolOptions { connections: 2, on_connect: None }).await;
     let txn = producer(&broker, pool.clone(), LONG).await;
     let on_old_primary = pool.acquire().await.unwrap();

@@ -1,6 +1,4 @@
-//! What the tests of the archive share: a broker's tier status, the names of parts, and a proxy of the bucket.
-
-mod proxy;
+//! What the tests of the archive share: a broker's tier status, and the names of parts.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +11,6 @@ use mq_test_support::{BlockingFrameClient, try_eventually_blocking};
 use mq_testkit::S3Server;
 use mq_testkit::s3::S3Object;
 
-pub use self::proxy::BucketProxy;
 use crate::group::succeeded;
 
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);

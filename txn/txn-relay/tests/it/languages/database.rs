@@ -69,7 +69,7 @@ impl ServiceDatabase {
 
     /// Uses a database that exists, for example on a replica.
     pub(super) async fn open(kind: DatabaseKind, name: String, url: String) -> Self {
-        let proxy = CuttingProxy::start(&url).await.unwrap();
+        let proxy = CuttingProxy::start(&url).unwrap();
         Self { kind, name, pool: AnyPool::open(kind, &url), url, proxy }
     }
 

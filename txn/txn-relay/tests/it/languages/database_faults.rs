@@ -93,7 +93,7 @@ async fn member_has_queues_only_while_it_reaches_the_database(variant: Variant, 
     let _relay = deployment.start_relay();
     let _first = deployment.consumer(variant, "consume ordered=true timeout=20").await;
     assert_consumed(&deployment, 100..140, &deployment.database).await;
-    let second_proxy = CuttingProxy::start(&deployment.database.url).await.unwrap();
+    let second_proxy = CuttingProxy::start(&deployment.database.url).unwrap();
     let first_proxy = std::mem::replace(&mut deployment.database.proxy, second_proxy);
     let mut second = deployment.consumer(variant, "consume ordered=true").await;
 

@@ -1,15 +1,12 @@
 //! The Spring starter's consumer verifies its broker. Boot 4 and 3.5 have different versions of protobuf.
 
-#![allow(clippy::disallowed_types, reason = "the test forwards raw sockets")]
-
 use std::net::SocketAddr;
 
-use mq_test_support::eventually;
+use mq_test_support::{Proxy, Upstream, eventually};
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::names::{NamesCluster, NamesOptions};
 use mq_testkit::security::TestSecurity;
 use mq_testkit::service::Variant;
-use tokio::net::{TcpListener, TcpStream};
 
 use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment};
@@ -26,7 +23,8 @@ async fn server_needs_the_right_ca_and_name(variant: Variant, kind: DatabaseKind
     // The certificate names `localhost` and 127.0.0.1.
     let broker: SocketAddr = cluster.brokers().parse().unwrap();
     let own_name = format!("localhost:{}", broker.port());
-    let other_name = forward("127.0.0.2:0", broker).await.to_string();
+    let proxy = Proxy::start_on([127, 0, 0, 2].into(), Upstream::Tcp(broker));
+    let other_name = proxy.address().to_string();
 
     for (key, ca, address, rejection) in [
         ("wrong-ca", &other_ca, &own_name, Some("unable to find valid certification path")),
@@ -45,18 +43,4 @@ async fn server_needs_the_right_ca_and_name(variant: Variant, kind: DatabaseKind
             eventually("the message is consumed", async || deployment.database.effects().await == [key]).await;
         }
     }
-}
-
-/// Gives `server` a second address until the test ends.
-async fn forward(address: &str, server: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind(address).await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((mut client, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await
-            });
-        }
-    });
-    address
 }

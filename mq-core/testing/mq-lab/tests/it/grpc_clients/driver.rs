@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use mq_client::ClientOptions;
+use mq_test_support::{Proxy, Upstream};
 use mq_testkit::security::{TestSecurity, security_options};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::deployment::{Deployment, ServerAddresses, Topology};
-use super::forwarder::Forwarder;
 use super::remoting;
 
 /// These scenarios expect an order among messages without a key, which only one broker can give. Only broker-b gets their topics.
@@ -29,7 +29,7 @@ pub(super) struct Driver {
     /// Serves every scenario that has no broker of its own.
     common_broker: SharedDeployment,
     own_brokers: Mutex<BTreeMap<String, SharedDeployment>>,
-    forwarders: Mutex<BTreeMap<String, Forwarder>>,
+    forwarders: Mutex<BTreeMap<String, Proxy>>,
     topology: Topology,
     security: TestSecurity,
     runtime: Runtime,
@@ -98,13 +98,13 @@ impl Driver {
             ["address", "plain-text"] => Ok(plain_grpc.to_string()),
             ["address", "broker"] => Ok(remoting_port.to_string()),
             ["address", "forwarder"] => {
-                let forwarder = self.runtime.block_on(Forwarder::start(grpc))?;
-                let address = forwarder.address;
+                let forwarder = self.runtime.block_on(async { Proxy::start(Upstream::Tcp(grpc)) });
+                let address = forwarder.address();
                 self.forwarders.lock().insert(scenario.to_owned(), forwarder);
                 Ok(address.to_string())
             }
-            ["forwarder", "hold"] => self.with_forwarder(scenario, Forwarder::hold),
-            ["forwarder", "cut"] => self.with_forwarder(scenario, Forwarder::cut),
+            ["forwarder", "hold"] => self.with_forwarder(scenario, Proxy::hold_responses),
+            ["forwarder", "cut"] => self.with_forwarder(scenario, Proxy::cut),
             ["send", topic, codec, key] => remoting::send(remoting_port, topic, codec, key),
             _ => self.runtime.block_on(remoting::administer(self.operator(name_server)?, request)),
         }
@@ -116,7 +116,7 @@ impl Driver {
         Ok(ClientOptions::new(name_server.to_string()).security(security_options(&variables)?))
     }
 
-    fn with_forwarder(&self, scenario: &str, act: fn(&Forwarder)) -> Result<String> {
+    fn with_forwarder(&self, scenario: &str, act: fn(&Proxy)) -> Result<String> {
         act(self.forwarders.lock().get(scenario).context("ask for `address forwarder` first")?);
         Ok(String::new())
     }

@@ -4,7 +4,6 @@
 mod deployment;
 mod driver;
 mod failover;
-mod forwarder;
 mod names;
 mod operations_guide;
 mod quickstarts;

@@ -71,7 +71,7 @@ impl LedgerDatabase {
                 let server = DatabaseServer::start(kind, &[])?;
                 Self::connect(&server.url(None))?.execute(&format!("CREATE DATABASE {NAME}"))?;
                 let database = Self::connect(&server.url(Some(NAME)))?;
-                let proxy = database.runtime.block_on(CuttingProxy::start(&database.url))?;
+                let proxy = database.runtime.block_on(async { CuttingProxy::start(&database.url) })?;
                 Self { proxy: Some(proxy), server: Some(server), ..database }
             }
         };

@@ -1,10 +1,12 @@
 //! A single broker meets wrong credentials, damaged objects, another broker's objects, and `kill -9` during uploads.
 
+use std::net::SocketAddr;
 use std::process::Command as Process;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mq_lab::group::SMALL_FILES;
-use mq_lab::tier::{BucketProxy, RESPONSE_TIMEOUT, parts, status, wait_for_status};
+use mq_lab::tier::{RESPONSE_TIMEOUT, parts, status, wait_for_status};
 use mq_protocol::body::TierStatus;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -12,9 +14,11 @@ use mq_protocol::header::PullMessage;
 use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::record::decode_all;
 use mq_test_support::{BlockingFrameClient, eventually_blocking};
+use mq_test_support::{ChunkAction, ChunkSource, Proxy, Upstream};
 use mq_testkit::S3Server;
 use mq_testkit::cluster::create_topics;
 use mq_testkit::process::{MqProcess, mq_binary};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{
@@ -186,15 +190,29 @@ fn second_broker_on_a_prefix_reports_a_conflict_instead_of_uploading() {
     first.assert_has_all(MESSAGES);
 }
 
+/// Holds each request for `delay`. Clients do not pipeline, so a request begins with a connection and after each response.
+fn delaying_proxy(server: SocketAddr, delay: Arc<Mutex<Duration>>) -> Proxy {
+    Proxy::with_filter(Upstream::Tcp(server), move || {
+        let delay = delay.clone();
+        let mut last_source = ChunkSource::Server;
+        move |source, _: &mut Vec<u8>| match (std::mem::replace(&mut last_source, source), source) {
+            (ChunkSource::Server, ChunkSource::Client) => ChunkAction::ForwardAfter(*delay.lock()),
+            _ => ChunkAction::Forward,
+        }
+    })
+}
+
 #[test]
 fn kills_during_uploads_lose_no_message() {
     const KILLS: u32 = 5;
     let s3 = start_s3();
-    let proxy = BucketProxy::start(s3.address()).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let delay = Arc::new(Mutex::new(Duration::ZERO));
+    let proxy = runtime.block_on(async { delaying_proxy(s3.address(), delay.clone()) });
     let mut broker = ArchivingBroker::start(&S3Server::configuration_at(proxy.address()));
     let address = broker.process.broker;
     // The uploads fall behind the sends, so that each kill meets one.
-    proxy.set_delay(Duration::from_millis(500));
+    *delay.lock() = Duration::from_millis(500);
     let mut kills_with_backlog = 0;
     for kill in 0..KILLS {
         send_numbered(address, kill * MESSAGES..(kill + 1) * MESSAGES, 1);
@@ -207,7 +225,7 @@ fn kills_during_uploads_lose_no_message() {
         broker.process.start().unwrap();
     }
     assert!(kills_with_backlog > 0, "this proves nothing");
-    proxy.set_delay(Duration::ZERO);
+    *delay.lock() = Duration::ZERO;
     broker.remove_local_messages();
     broker.assert_has_all(KILLS * MESSAGES);
     let last = status(address).unwrap();

@@ -4,7 +4,9 @@
 
 use txn_sdk::PublishMode;
 
-use super::proxy::{FrameSource, ProxyFault, ProxyFaultRule, ProxyTarget};
+use mq_test_support::ChunkSource;
+
+use super::proxy::{ProxyFault, ProxyFaultRule, ProxyTarget};
 use crate::proof::points::{FaultKind, FaultPoint, ProcessRole};
 use FaultKind::{CrashAfter as After, CrashBefore as Before, Delay, Duplicate, Error};
 
@@ -143,7 +145,7 @@ const RELAY_CRASH_SITES: &[CrashFaultCase] = {
 };
 
 const fn rule(
-    from: FrameSource,
+    from: ChunkSource,
     after: &'static str,
     contains: &'static [&'static str],
     action: ProxyFault,
@@ -176,8 +178,8 @@ const ONE: &[&str] = &[""];
 
 /// The network faults. A client cannot distinguish a request that was not sent from one that was not accepted.
 const NETWORK_FAULTS: &[NetworkFaultCase] = {
+    use ChunkSource::{Client, Server};
     use FaultPoint::*;
-    use FrameSource::{Process, Server};
     use ProcessRole::{Consumer, Service};
     use ProxyFault::{Disconnect, DropResponse, Repeat};
     use ProxyTarget::{Broker, Database};
@@ -193,29 +195,29 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
             Service,
             ONE,
             Broker,
-            rule(Process, "", HALF, Disconnect),
+            rule(Client, "", HALF, Disconnect),
             &[(BeforeHalf, Error), (HalfSent, Error), (HalfParsed, Error)],
         ),
-        cut(Service, ONE, Broker, rule(Process, "", HALF, DropResponse), &[(HalfReplied, Error), (HalfAcked, Error)]),
+        cut(Service, ONE, Broker, rule(Client, "", HALF, DropResponse), &[(HalfReplied, Error), (HalfAcked, Error)]),
         cut(
             Service,
             ONE,
             Broker,
-            rule(Process, "", HALF, Repeat),
+            rule(Client, "", HALF, Repeat),
             &[(HalfSent, Duplicate), (HalfParsed, Duplicate), (HalfAppended, Duplicate)],
         ),
         cut(Service, ONE, Broker, rule(Server, "", HALF_RESPONSE, Repeat), &[(HalfReplied, Duplicate)]),
-        cut(Service, ONE, Database, rule(Process, "INSERT INTO orders", &["BEGIN"], Disconnect), &[(TxBegun, Error)]),
-        cut(Service, ONE, Database, rule(Process, "", &["CALL checkback_mark"], Disconnect), &[(MarkerWritten, Error)]),
-        cut(Service, ONE, Database, rule(Process, "INSERT INTO orders", COMMIT, Disconnect), &[(CommitSent, Error)]),
-        cut(Service, ONE, Database, rule(Process, "INSERT INTO orders", COMMIT, DropResponse), &[(Committed, Error)]),
-        cut(Service, ONE, Broker, rule(Process, "", END, Disconnect), &[(EndSent, Error), (EndParsed, Error)]),
-        cut(Service, ONE, Broker, rule(Process, "", END, DropResponse), &[(EndAcked, Error)]),
+        cut(Service, ONE, Database, rule(Client, "INSERT INTO orders", &["BEGIN"], Disconnect), &[(TxBegun, Error)]),
+        cut(Service, ONE, Database, rule(Client, "", &["CALL checkback_mark"], Disconnect), &[(MarkerWritten, Error)]),
+        cut(Service, ONE, Database, rule(Client, "INSERT INTO orders", COMMIT, Disconnect), &[(CommitSent, Error)]),
+        cut(Service, ONE, Database, rule(Client, "INSERT INTO orders", COMMIT, DropResponse), &[(Committed, Error)]),
+        cut(Service, ONE, Broker, rule(Client, "", END, Disconnect), &[(EndSent, Error), (EndParsed, Error)]),
+        cut(Service, ONE, Broker, rule(Client, "", END, DropResponse), &[(EndAcked, Error)]),
         cut(
             Service,
             ONE,
             Broker,
-            rule(Process, "", END, Repeat),
+            rule(Client, "", END, Repeat),
             &[(EndSent, Duplicate), (EndParsed, Duplicate), (DecisionAppended, Duplicate)],
         ),
         cut(
@@ -232,48 +234,42 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
             rule(Server, "", CHECK, Repeat),
             &[(CheckSent, Duplicate), (CheckReceived, Duplicate)],
         ),
-        cut(Service, CHECKED, Broker, rule(Process, "", CHECK_RESPONSE, Disconnect), &[(CheckResponded, Error)]),
-        cut(Service, CHECKED, Broker, rule(Process, "", CHECK_RESPONSE, Repeat), &[(CheckResponded, Duplicate)]),
+        cut(Service, CHECKED, Broker, rule(Client, "", CHECK_RESPONSE, Disconnect), &[(CheckResponded, Error)]),
+        cut(Service, CHECKED, Broker, rule(Client, "", CHECK_RESPONSE, Repeat), &[(CheckResponded, Duplicate)]),
         cut(Consumer, ONE, Broker, rule(Server, "", &["order-0-"], Disconnect), &[(Received, Error)]),
         cut(
             Consumer,
             ONE,
             Database,
-            rule(Process, "", &["INSERT INTO checkback_inbox"], Disconnect),
+            rule(Client, "", &["INSERT INTO checkback_inbox"], Disconnect),
             &[(InboxRow, Error)],
         ),
+        cut(Consumer, ONE, Database, rule(Client, "", &["INSERT INTO packets"], Disconnect), &[(EffectWritten, Error)]),
         cut(
             Consumer,
             ONE,
             Database,
-            rule(Process, "", &["INSERT INTO packets"], Disconnect),
-            &[(EffectWritten, Error)],
-        ),
-        cut(
-            Consumer,
-            ONE,
-            Database,
-            rule(Process, "INSERT INTO packets", COMMIT, Disconnect),
+            rule(Client, "INSERT INTO packets", COMMIT, Disconnect),
             &[(EffectCommitted, Error)],
         ),
-        cut(Consumer, ONE, Broker, rule(Process, "", OFFSET, Disconnect), &[(BeforeAck, Error)]),
-        cut(Consumer, ONE, Broker, rule(Process, "", OFFSET, DropResponse), &[(AckLost, Error)]),
+        cut(Consumer, ONE, Broker, rule(Client, "", OFFSET, Disconnect), &[(BeforeAck, Error)]),
+        cut(Consumer, ONE, Broker, rule(Client, "", OFFSET, DropResponse), &[(AckLost, Error)]),
     ]
 };
 
 /// The network faults of the relay in a service with the outbox.
 const RELAY_NETWORK_FAULTS: &[NetworkFaultCase] = {
+    use ChunkSource::Client;
     use FaultPoint::*;
-    use FrameSource::Process;
     use ProcessRole::Service;
     use ProxyFault::{Disconnect, DropResponse};
     use ProxyTarget::{Broker, Database};
     const DELETE: &str = "DELETE FROM checkback_outbox";
     &[
-        cut(Service, ONE, Broker, rule(Process, "", HALF, DropResponse), &[(HalfAcked, Error)]),
-        cut(Service, ONE, Database, rule(Process, DELETE, COMMIT, Disconnect), &[(CommitSent, Error)]),
-        cut(Service, ONE, Database, rule(Process, DELETE, COMMIT, DropResponse), &[(Committed, Error)]),
-        cut(Service, ONE, Broker, rule(Process, "", END, Disconnect), &[(EndSent, Error)]),
+        cut(Service, ONE, Broker, rule(Client, "", HALF, DropResponse), &[(HalfAcked, Error)]),
+        cut(Service, ONE, Database, rule(Client, DELETE, COMMIT, Disconnect), &[(CommitSent, Error)]),
+        cut(Service, ONE, Database, rule(Client, DELETE, COMMIT, DropResponse), &[(Committed, Error)]),
+        cut(Service, ONE, Broker, rule(Client, "", END, Disconnect), &[(EndSent, Error)]),
     ]
 };
 

@@ -16,7 +16,7 @@ use txn_sdk::PublishMode;
 
 use super::TOPIC;
 use super::child::{ALL_COMPLETED, DATABASE, INCARNATION, NAME_SERVER, ROLE, USES_OUTBOX};
-use super::proxy::{Proxy, ProxyFaultRule, ProxyTarget, Upstream};
+use super::proxy::{FailingProxy, ProxiedServer, ProxyFaultRule, ProxyTarget};
 
 const CONFIGURATION: &str = "\
 transactionTimeOut=400
@@ -31,7 +31,7 @@ pub(super) struct ProxiedEndpoints {
     name_server: String,
     database: String,
     /// The failing proxy comes first. A second one puts that proxy's port into the name server's routes.
-    proxies: Vec<Proxy>,
+    proxies: Vec<FailingProxy>,
 }
 
 impl ProxiedEndpoints {
@@ -41,23 +41,24 @@ impl ProxiedEndpoints {
         Self { name_server, database: fixture.database.clone(), proxies: Vec::new() }
     }
 
-    pub(super) async fn through(fixture: &CaseFixture, network: Option<(ProxyTarget, ProxyFaultRule)>) -> Self {
+    pub(super) fn through(fixture: &CaseFixture, network: Option<(ProxyTarget, ProxyFaultRule)>) -> Self {
         let mut endpoints = Self::direct(fixture);
         match network {
             None => {}
             Some((ProxyTarget::Broker, rule)) => {
-                let broker = Proxy::start(Upstream::Frames(fixture.broker.broker, None), Some(rule)).await;
-                let renamed = (fixture.broker.broker.port(), broker.port);
-                let namesrv = Proxy::start(Upstream::Frames(fixture.broker.name_server, Some(renamed)), None).await;
-                endpoints.name_server = format!("127.0.0.1:{}", namesrv.port);
+                let broker = FailingProxy::start(ProxiedServer::Frames(fixture.broker.broker, None), Some(rule));
+                let renamed = (fixture.broker.broker.port(), broker.port());
+                let namesrv =
+                    FailingProxy::start(ProxiedServer::Frames(fixture.broker.name_server, Some(renamed)), None);
+                endpoints.name_server = format!("127.0.0.1:{}", namesrv.port());
                 endpoints.proxies = vec![broker, namesrv];
             }
             Some((ProxyTarget::Database, rule)) => {
-                let proxy = Proxy::start(Upstream::Postgres(fixture.socket.clone()), Some(rule)).await;
+                let proxy = FailingProxy::start(ProxiedServer::Postgres(fixture.socket.clone()), Some(rule));
                 let (prefix, _) = endpoints.database.split_once("host=").unwrap();
                 let (_, options) = endpoints.database.split_once('&').unwrap();
                 endpoints.database =
-                    format!("{prefix}{options}").replace("localhost", &format!("127.0.0.1:{}", proxy.port));
+                    format!("{prefix}{options}").replace("localhost", &format!("127.0.0.1:{}", proxy.port()));
                 endpoints.proxies = vec![proxy];
             }
         }
@@ -65,7 +66,7 @@ impl ProxiedEndpoints {
     }
 
     pub(super) fn have_failed(&self) -> bool {
-        self.proxies.first().is_none_or(Proxy::has_failed)
+        self.proxies.first().is_none_or(FailingProxy::has_failed)
     }
 }
 

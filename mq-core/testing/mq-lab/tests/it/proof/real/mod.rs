@@ -38,7 +38,7 @@ async fn plays_and_settles(server: &DatabaseServer, number: usize, case: &FaultC
     fixture.broker.with_environment(&[("FAILPOINTS", armed(ProcessRole::Broker, 0))]);
     fixture.broker.start().unwrap();
     let direct = ProxiedEndpoints::direct(&fixture);
-    let failing = ProxiedEndpoints::through(&fixture, case.network).await;
+    let failing = ProxiedEndpoints::through(&fixture, case.network);
     let endpoints = |actor| if case.actor == actor { &failing } else { &direct };
     let mut service =
         ChildProcess::start("service", &fixture, endpoints(ProcessRole::Service), 0, armed(ProcessRole::Service, 0));
