@@ -198,13 +198,11 @@ pub enum RouteError {
         /// The addresses of the name servers, separated by `;`.
         names: String,
     },
-    /// The topic exists, but none of its brokers has a master with the needed permission.
-    #[error("no broker of topic {topic} can be {used} now; check `brokerPermission` and `mq admin topic route`")]
+    /// The topic exists, but none of its brokers has a master with the permission to write.
+    #[error("no broker of topic {topic} can be written to now; check `brokerPermission` and `mq admin topic route`")]
     NoQueue {
         /// The topic.
         topic: ByteString,
-        /// The operation, as the error text names it: `written to` or `popped`.
-        used: &'static str,
     },
     /// The broker that has the queue of an order key is unavailable, or not writable.
     #[error(

@@ -40,8 +40,8 @@ pub use client::{Client, ClientOptions, local_ip_for};
 pub use clock::now;
 pub use consumer::{
     AllocationStrategy, ConsumeAction, ConsumeFrom, Filter, FlowControlLimits, MachineRoomResolver, MessageHandler,
-    PopConsumer, PopConsumerBuilder, PoppedMessage, PullConsumer, PullConsumerBuilder, PullResult, PullStatus,
-    PushConsumer, PushConsumerBuilder, PushOptions, QueueLease,
+    PullConsumer, PullConsumerBuilder, PullResult, PullStatus, PushConsumer, PushConsumerBuilder, PushOptions,
+    QueueLease,
 };
 pub use error::{CallError, ClientError, Rejection, RequestError, RouteError, SendError, SendFailure};
 pub use message::{Message, ReceivedMessage};

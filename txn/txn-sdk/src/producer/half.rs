@@ -133,7 +133,7 @@ impl ProducerState {
                 |error: RouteError| to_txn_error(SendError::new(topic.into(), ByteString::new(), 0, error.into()));
             let queues = found.map_err(|_| TxnError::HalfTimeout(self.send_timeout))?.map_err(rejected)?;
             if queues.is_empty() {
-                return Err(rejected(RouteError::NoQueue { topic: topic.into(), used: "written to" }));
+                return Err(rejected(RouteError::NoQueue { topic: topic.into() }));
             }
             all.extend(queues);
         }

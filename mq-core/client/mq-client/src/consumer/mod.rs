@@ -1,5 +1,4 @@
-//! Consuming: groups that share queues ([`PushConsumer`]), reading by hand ([`PullConsumer`]),
-//! and messages for a time ([`PopConsumer`]).
+//! Consuming: groups that share queues ([`PushConsumer`]), and reading by hand ([`PullConsumer`]).
 
 mod allocation;
 mod assigned_queue;
@@ -15,7 +14,6 @@ mod inbox;
 mod key_scheduler;
 mod local_offsets;
 mod orderly;
-mod pop_consumer;
 mod pull_consumer;
 mod push_consumer;
 mod rebalance;
@@ -30,5 +28,4 @@ pub use filter::Filter;
 pub use handler::{ConsumeAction, MessageHandler, QueueLease};
 pub use in_flight::FlowControlLimits;
 pub(crate) use inbox::InboxLookupFn;
-pub use pop_consumer::{PopConsumer, PopConsumerBuilder, PoppedMessage};
 pub use pull_consumer::{PullConsumer, PullConsumerBuilder};

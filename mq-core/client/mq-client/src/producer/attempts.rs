@@ -315,7 +315,7 @@ impl Producer {
         };
         chosen.ok_or_else(|| match target {
             SendTarget::Home(broker) => RouteError::NoHome { topic: route.topic().into(), broker: broker.into() },
-            _ => RouteError::NoQueue { topic: route.topic().into(), used: "written to" },
+            _ => RouteError::NoQueue { topic: route.topic().into() },
         })
     }
 

@@ -211,7 +211,7 @@ impl Connection {
         let _in_flight = in_flight.expect("the semaphore is never closed");
         self.finish(&mut command);
         let (response, receiver) = oneshot::channel();
-        let since = (!matches!(code, request::PULL_MESSAGE | request::POP_MESSAGE)).then_some(began);
+        let since = (code != request::PULL_MESSAGE).then_some(began);
         self.0.pending.lock().insert(command.opaque, PendingRequest { response, since });
         let _pending = PendingRequestGuard { connection: self, opaque: command.opaque };
         timeout_at(deadline, self.enqueue(&command, linger)).await.map_err(|_| overloaded())??;

@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mq_client::{
-    ClientOptions, ConsumeAction, Filter, Message, PopConsumer, Producer, PullConsumer, PushConsumer, ReceivedMessage,
-    Verdict,
+    ClientOptions, ConsumeAction, Filter, Message, Producer, PullConsumer, PushConsumer, ReceivedMessage, Verdict,
 };
 use mq_protocol::body::{BrokerData, ClusterInfo, QueueData, TopicRoute};
 use mq_protocol::codes::{request, response};
@@ -225,24 +224,19 @@ async fn an_orderly_consumer_takes_its_locks_offsets_and_pulls_to_the_new_master
 }
 
 #[tokio::test]
-async fn held_pulls_and_pops_move_to_the_new_master_without_an_error() {
+async fn held_pull_moves_to_the_new_master_without_an_error() {
     let group = ScriptedFailoverCluster::whose_master_fails_with(silence).await;
     let pulls = PullConsumer::builder(&group.name_servers).group("pulls").client_options(hourly);
     let pulls = pulls.build().await.expect("valid");
     let queue = pulls.queues("T").await.expect("a route").remove(0);
-    let pops = PopConsumer::builder(&group.name_servers).group("pops").client_options(hourly);
-    let pops = pops.build().await.expect("valid");
     let moved = async {
         wait_for_requests(&group.first, 1, request::PULL_MESSAGE).await;
-        wait_for_requests(&group.first, 1, request::POP_MESSAGE).await;
         group.fail();
         group.elect();
         wait_for_requests(&group.second, 1, request::PULL_MESSAGE).await;
-        wait_for_requests(&group.second, 1, request::POP_MESSAGE).await;
     };
     tokio::select! {
         pulled = pulls.pull(&queue, QueueOffset(0), 1, HOUR) => panic!("the pull ended: {pulled:?}"),
-        popped = pops.receive("T", 1, HOUR) => panic!("the pop ended: {popped:?}"),
         () = moved => {}
     }
 }

@@ -8,7 +8,6 @@ mod failover;
 mod failures;
 mod moves;
 mod operator_requests;
-mod pop_consumer;
 mod producers;
 mod scripted_brokers;
 mod security;

@@ -30,7 +30,7 @@ pub(crate) async fn replica(has_failed: Arc<AtomicBool>, failure: fn(&Command) -
     ScriptedServer::start(move |command| match command.code {
         _ if has_failed.load(Ordering::Relaxed) => failure(command),
         request::SEND_MESSAGE_V2 => Some(stored(command)),
-        request::PULL_MESSAGE | request::POP_MESSAGE => None,
+        request::PULL_MESSAGE => None,
         request::HEART_BEAT => {
             let data: HeartbeatData = body::from_json("heartbeat", &command.body).expect("a heartbeat");
             *member.lock() = data.client_id;

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use mq_admin::Admin;
 use mq_client::{
-    ClientOptions, ConsumeAction, ConsumeFrom, Credentials, Filter, Message, PopConsumer, Producer, ProducerBuilder,
-    PullConsumer, PushConsumer, PushConsumerBuilder, ReceivedMessage, SecurityOptions, TlsConnector, TransactionCheck,
-    Verdict,
+    ClientOptions, ConsumeAction, ConsumeFrom, Credentials, Filter, Message, Producer, ProducerBuilder, PullConsumer,
+    PushConsumer, PushConsumerBuilder, ReceivedMessage, SecurityOptions, TlsConnector, TransactionCheck, Verdict,
 };
 use mq_embedded::{Action, Cluster, ClusterOptions, UserTable, UserType};
 use mq_net::TLS_REQUIRED;
@@ -113,18 +112,6 @@ async fn user_with_only_sub_pulls() {
     reader.assign(reader.queues("T").await.expect("a route")).await.expect("assigned");
     eventually("the message", async || reader.poll(Duration::from_secs(1)).await.expect("allowed").pop()).await;
     reader.commit().await.expect("allowed");
-}
-
-#[tokio::test]
-async fn user_with_only_sub_pops() {
-    let (cluster, _) = cluster_with_message().await;
-    let options = client_options(&cluster, user(&cluster, "reader"));
-    let builder = PopConsumer::builder("").client_options(|own| *own = options).group("G");
-    let reader = builder.consume_from(ConsumeFrom::First).build().await.expect("admitted");
-    let receive = async || reader.receive("T", 1, Duration::from_secs(1)).await.expect("allowed").pop();
-    let mut popped = eventually("the message", receive).await;
-    reader.change_invisible(&mut popped, TEST_TIMEOUT).await.expect("allowed");
-    reader.ack(&popped).await.expect("allowed");
 }
 
 #[tokio::test]

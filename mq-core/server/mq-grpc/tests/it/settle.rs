@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use mq_admin::TopicSettings;
-use mq_client::PopConsumer;
 use mq_grpc_api::time::to_proto_duration;
 use mq_grpc_api::v2::{self, ClientType, Code};
 use mq_protocol::body::perm;
-use mq_test_support::{equal, eventually};
+use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_protocol::header::PopMessage;
+use mq_protocol::record::decode_all;
+use mq_test_support::{FrameClient, equal, eventually};
 
 use crate::consumer::{Consumer, GROUP, HOUR, TOPIC, summary};
 use crate::fixture::{Cluster, START, Telemetry, code, consumer_settings, resource};
@@ -164,9 +167,9 @@ async fn remoting_pop_consumer_gets_the_retry_of_a_grpc_consumer() {
     cluster.produce(&["a"]).await;
     let received = consumer.receive().await;
     consumer.fail(&received[0]).await;
-    let remoting = PopConsumer::builder(cluster.name_server.as_str()).group(GROUP).build().await.unwrap();
-    let wait = Duration::from_secs(1);
-    let popped = eventually("the retry", async || remoting.receive(TOPIC, 1, wait).await.ok()?.pop()).await;
+    let mut remoting = FrameClient::connect(cluster.address.parse().unwrap()).await;
+    let pop = Command::request_with(request::POP_MESSAGE, &PopMessage::new(GROUP.into(), TOPIC.into(), 60_000));
+    let popped = eventually("the retry", async || decode_all(&remoting.call(pop.clone()).await.body).ok()?.pop()).await;
     assert_eq!((&popped.message.body[..], popped.message.reconsume_times), (&b"a"[..], 1));
 }
 

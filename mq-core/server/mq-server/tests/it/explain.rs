@@ -5,10 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mq_client::{
-    ConsumeAction, ConsumeFrom, Credentials, Filter, Message, PopConsumer, Producer, PushConsumer, ReceivedMessage,
-    SecurityOptions, TRACE_TOPIC, TransactionCheck, Verdict,
+    ConsumeAction, ConsumeFrom, Credentials, Filter, Message, Producer, PushConsumer, ReceivedMessage, SecurityOptions,
+    TRACE_TOPIC, TransactionCheck, Verdict,
 };
-use mq_test_support::{eventually, eventually_blocking, matching};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_protocol::header::{AckMessage, PopMessage, PopMessageResponse};
+use mq_protocol::pop::{PopTopicKind, ReceiptHandle};
+use mq_protocol::record::decode_all;
+use mq_test_support::{FrameClient, eventually, eventually_blocking, matching};
 use serde_json::Value;
 
 use crate::process::{MqProcess, TIMEOUT, run_mq};
@@ -123,26 +128,52 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
     assert!(mq.stop().success());
 }
 
+/// Pops the first message of a topic for an hour, and returns the request that acknowledges it.
+async fn pop(consumer: &mut FrameClient, group: &str, topic: &str) -> Option<Command> {
+    let header = PopMessage::new(group.into(), topic.into(), 3_600_000);
+    let popped = consumer.call(Command::request_with(request::POP_MESSAGE, &header)).await;
+    let stored = decode_all(&popped.body).ok()?.pop()?;
+    let PopMessageResponse { pop_time, invisible_time, revive_qid, .. } = popped.header().expect("a pop's response");
+    let handle = ReceiptHandle {
+        start_offset: stored.queue_offset,
+        pop_time,
+        invisible_time,
+        revive_qid,
+        mark: PopTopicKind::Normal,
+        broker_name: "broker-a".into(),
+        queue_id: stored.message.queue_id,
+        offset: Some(stored.queue_offset),
+        log_offset: None,
+        lite_topic: None,
+    };
+    let ack = AckMessage {
+        consumer_group: group.into(),
+        topic: topic.into(),
+        queue_id: handle.queue_id.0.cast_signed(),
+        extra_info: handle.to_string().into(),
+        offset: stored.queue_offset.0.cast_signed(),
+        bname: None,
+    };
+    Some(Command::request_with(request::ACK_MESSAGE, &ack))
+}
+
 #[test]
 fn popped_message_is_not_reported_as_acknowledged() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
     let names = mq.address("name server").to_string();
+    assert!(run_mq(&["admin", "--namesrv", &names, "group", "create", "drivers"]).0);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let (consumer, popped) = runtime.block_on(async {
+    let (mut consumer, ack) = runtime.block_on(async {
         let producer = Producer::builder(&names).build().await.expect("valid");
         producer.send(Message::new("PARCELS", "{}").key("parcel-1")).await.expect("stored");
-        let builder = PopConsumer::builder(&names).group("drivers").consume_from(ConsumeFrom::First);
-        let consumer = builder.invisible(Duration::from_secs(3600)).build().await.expect("valid");
-        let popped = eventually("a message is popped", async || {
-            consumer.receive("PARCELS", 1, Duration::from_secs(1)).await.expect("a response").into_iter().next()
-        })
-        .await;
-        (consumer, popped)
+        let mut consumer = FrameClient::connect(mq.broker()).await;
+        let ack = eventually("a message is popped", async || pop(&mut consumer, "drivers", "PARCELS").await).await;
+        (consumer, ack)
     });
     let held = wait_until_missing(&mq, "parcel-1", "delivery", "drivers popped it and has not acknowledged it");
     assert_eq!(stages(&held, "timeline"), ["visible", "delivery"]);
-    runtime.block_on(consumer.ack(&popped)).expect("acknowledged");
+    assert_eq!(runtime.block_on(consumer.call(ack)).code, response::SUCCESS);
     wait_until_complete(&mq, "parcel-1");
     assert!(mq.stop().success());
 }
