@@ -211,9 +211,10 @@ test-build: rust node pages $(nextest_program)
 	cargo test --quiet $(with_faults) --no-run
 
 # A feature that only the demo or only `make test` enables would compile its package, and all that use it, a second time.
+# Without --target, the result depends on whether cargo tree first reaches a crate through a macro.
 .PHONY: check-small-build
 check-small-build:
-	@features() { cargo tree "$$@" --prefix none --format '{p} {f}' | sed 's/ (\*)//' | sort -u; }; \
+	@features() { cargo tree "$$@" --target host-tuple --prefix none --format '{p} {f}' | sed 's/ (\*)//' | sort -u; }; \
 	demo=$$(features $(demo_packages) --edges no-dev); tests=$$(features $(test_packages)); \
 	differing=$$(comm -23 <(echo "$$demo") <(echo "$$tests")); \
 	[ -z "$$differing" ] || { echo "make test compiles these with other features; see faults in mq-testkit/Cargo.toml:"; echo "$$differing"; exit 1; }

@@ -4,8 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use argon2::Argon2;
-use argon2::password_hash::rand_core::OsRng;
-use argon2::password_hash::{self, PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
+use argon2::password_hash::{self, PasswordHasher, PasswordVerifier};
 use mq_process::spawn_blocking;
 use schemars::JsonSchema;
 use sea_orm::sea_query::OnConflict;
@@ -109,16 +108,15 @@ impl UserStore {
 }
 
 fn hash(password: &str) -> Result<String, password_hash::Error> {
-    let salt = SaltString::generate(&mut OsRng);
-    Ok(Argon2::default().hash_password(password.as_bytes(), &salt)?.to_string())
+    Ok(Argon2::default().hash_password(password.as_bytes())?.to_string())
 }
 
 /// Takes as long for an unknown user as for a known one, so that the time does not tell who exists.
 fn is_valid(known: Option<&str>, password: &str) -> Result<bool, password_hash::Error> {
     let Some(known) = known else { return hash(password).map(|_| false) };
-    match Argon2::default().verify_password(password.as_bytes(), &PasswordHash::new(known)?) {
+    match Argon2::default().verify_password(password.as_bytes(), known) {
         Ok(()) => Ok(true),
-        Err(password_hash::Error::Password) => Ok(false),
+        Err(password_hash::Error::PasswordInvalid) => Ok(false),
         Err(error) => Err(error),
     }
 }

@@ -35,7 +35,8 @@ async fn service_restarts_when_its_database_is_lost_during_startup() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let is_ready = async || reqwest::get(format!("http://{listen}/readyz")).await.is_ok();
+    let is_ready =
+        async || shop_platform::http::http_client().get(format!("http://{listen}/readyz")).send().await.is_ok();
     eventually("the service is ready", async || {
         assert_eq!(service.try_wait().unwrap(), None, "the service ended");
         is_ready().await

@@ -44,7 +44,7 @@ async fn request_fault(fault: Fault, at: SocketAddr) -> Result<FaultOutcome> {
 
 fn list() -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
+    table.load_style(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_header(["fault", "what happens", "expected"]);
     for FaultSwitchDescription { name, happens, expected } in Fault::ALL.map(Fault::switch) {
         table.add_row([&name.name(), happens, expected]);

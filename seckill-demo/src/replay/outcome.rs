@@ -151,7 +151,7 @@ impl CrashReplayReport {
             usual.cell().replace('\n', ", ")
         )?;
         let mut table = new_table();
-        table.load_preset(presets::NOTHING);
+        table.load_style(presets::NOTHING);
         for OrderStep { after_ms, stage, what, .. } in &self.story {
             let time = format!("{after_ms} ms");
             match stage {
@@ -206,7 +206,7 @@ impl fmt::Display for CrashReplayReport {
 /// Returns a table that wraps its cells to fit a terminal.
 pub(super) fn new_table() -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_FULL_CONDENSED);
+    table.load_style(presets::UTF8_FULL_CONDENSED);
     table.set_content_arrangement(ContentArrangement::Dynamic).set_width(MAX_COLUMNS);
     table
 }

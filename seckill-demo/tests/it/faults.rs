@@ -115,7 +115,7 @@ impl RunningShop {
     }
 
     async fn get(&self, path: &str) -> Value {
-        let reply = reqwest::get(format!("http://{}{path}", self.at)).await.unwrap();
+        let reply = shop_platform::http::http_client().get(format!("http://{}{path}", self.at)).send().await.unwrap();
         assert!(reply.status().is_success(), "{path}: {:?}\n{}", reply.text().await, read(&self.log));
         reply.json().await.unwrap()
     }

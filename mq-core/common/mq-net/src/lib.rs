@@ -62,6 +62,6 @@ pub use tls::{AcceptOptions, AcceptedStream, NodeTls, TlsFiles, reject_plain_rem
 #[cfg(feature = "certificates")]
 pub use tls::{CertificateAndKey, CertificateAuthority, CertificateInfo};
 #[cfg(feature = "tls")]
-pub use tls::{DEFAULT_NODE_NAME, TlsConnector, TlsError, crypto_provider};
+pub use tls::{DEFAULT_NODE_NAME, TlsConnector, TlsError, crypto_provider, install_crypto_provider};
 pub use tls_mode::{ParseTlsModeError, TLS_REQUIRED, TlsMode};
 pub use unauthenticated::{AUTHENTICATION_TIMEOUT, UnauthenticatedConnections, UnauthenticatedPermit};

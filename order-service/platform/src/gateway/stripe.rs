@@ -50,7 +50,7 @@ impl GatewayClient {
                 anyhow::bail!("no certificates for TLS ({cause}): install them, or name a file in SSL_CERT_FILE");
             }
             for certificate in found.certs {
-                http = http.add_root_certificate(Certificate::from_der(&certificate)?);
+                http = http.tls_certs_only([Certificate::from_der(&certificate)?]);
             }
         }
         let http = http.build().context("cannot set up the client of the payment gateway")?;

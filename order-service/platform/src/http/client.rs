@@ -13,8 +13,10 @@ pub fn http_client() -> Client {
     http_client_builder().build().expect("a client without certificates has no invalid settings")
 }
 
+/// Returns a builder that trusts no certificate until the caller adds some.
 pub fn http_client_builder() -> ClientBuilder {
-    Client::builder().pool_idle_timeout(IDLE_TIMEOUT)
+    mq_net::install_crypto_provider();
+    Client::builder().tls_certs_only([]).pool_idle_timeout(IDLE_TIMEOUT)
 }
 
 #[cfg(test)]

@@ -54,8 +54,7 @@ enum Shards {
 impl RedisConnection {
     /// docs/reference/shop.md lists the forms of `url`.
     pub fn new(url: &str) -> Result<RedisConnection, RedisUrlError> {
-        // The redis crate uses the default provider of the process. This fails only if there is one already.
-        let _ = Arc::unwrap_or_clone(mq_net::crypto_provider()).install_default();
+        mq_net::install_crypto_provider();
         let discovery = Arc::new(MasterDiscovery::new(RedisUrl::parse(url)?));
         Ok(RedisConnection { discovery, transport: Arc::default() })
     }

@@ -149,7 +149,7 @@ fn walk(
 #[must_use]
 pub fn report(results: &[WorkflowReportRow]) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
+    table.load_style(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(WIDTH).set_header(["workflow", "result", "what was seen", "s"]);
     let mut failures = String::new();
     for WorkflowReportRow { workflow, seen, took } in results {

@@ -94,7 +94,10 @@ impl UnpackedImages {
         if let Some(listen) = service.environment.get("LISTEN") {
             // A health check starts a program, so many of them would slow down what they wait for.
             let url = format!("http://{listen}/readyz");
-            self.until(process, async || reqwest::get(&url).await.is_ok_and(|it| it.status().is_success())).await;
+            self.until(process, async || {
+                shop_platform::http::http_client().get(&url).send().await.is_ok_and(|it| it.status().is_success())
+            })
+            .await;
         }
         let check = match &service.healthcheck {
             Some(check) => check.test.clone(),

@@ -44,7 +44,7 @@ async fn visit_demo(compose: &ComposeFile) {
     let images = UnpackedImages::build(compose);
     let service = &compose.services["demo"];
     let mut demo = images.start("demo".to_owned(), service);
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let client = shop_platform::http::http_client_builder().no_proxy().build().unwrap();
     let get = async |port: u16, path: &str| {
         let response = client.get(format!("http://{OUTSIDE}:{port}{path}")).send().await.ok()?;
         response.error_for_status().ok()?.text().await.ok()

@@ -36,7 +36,7 @@ impl Browser {
         let router =
             mq_console::router(options).unwrap().layer(Extension(ConnectInfo(peer))).layer(Extension(identity));
         tokio::spawn(axum::serve(listener, router).into_future());
-        Self { address, http: reqwest::Client::builder().no_proxy().build().unwrap(), set_cookie: String::new() }
+        Self { address, http: crate::test_console::http_client(), set_cookie: String::new() }
     }
 
     /// Returns another visitor of the same console.

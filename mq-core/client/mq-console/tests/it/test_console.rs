@@ -47,7 +47,7 @@ impl TestConsole {
         tokio::spawn(axum::serve(listener, service).into_future());
         let admin = Admin::new(ClientOptions { request_timeout: TEST_TIMEOUT, ..ClientOptions::new(&names) }).unwrap();
         let producer = Producer::builder("").client(admin.client().clone()).group("shop").send_timeout(TEST_TIMEOUT);
-        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let http = http_client();
         Self { producer: producer.build().await.unwrap(), admin, names, address, http }
     }
 
@@ -188,4 +188,9 @@ pub(crate) fn column<'r>(rows: &'r [Value], pointer: &str) -> Vec<&'r str> {
 
 pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("no text: {value}"))
+}
+
+pub(crate) fn http_client() -> reqwest::Client {
+    mq_net::install_crypto_provider();
+    reqwest::Client::builder().tls_certs_only([]).no_proxy().build().unwrap()
 }

@@ -66,6 +66,11 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
+/// Makes [`crypto_provider`] the default of the process, unless it has one. The crates `redis` and `reqwest` need a default.
+pub fn install_crypto_provider() {
+    let _ = Arc::unwrap_or_clone(crypto_provider()).install_default();
+}
+
 /// Runs the handshake on a plain stream. The peer is a node if its verified certificate has `node_name`.
 async fn handshake(stream: Stream, connection: Connection, node_name: Option<&str>) -> io::Result<Stream> {
     let (ReadHalf::Plain(read), WriteHalf::Plain(write)) = (stream.read, stream.write) else {

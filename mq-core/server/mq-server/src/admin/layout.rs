@@ -44,7 +44,7 @@ pub(super) fn fits(columns: &[TableColumn], width: usize) -> bool {
 pub(super) fn table(columns: &[TableColumn], width: usize) -> Option<String> {
     let widths = distribute_width(&columns.iter().map(TableColumn::widths).collect::<Vec<_>>(), width)?;
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(columns.iter().map(|column| &column.name));
+    table.load_style(presets::NOTHING).set_header(columns.iter().map(|column| &column.name));
     for row in 0..columns.first().map_or(0, |column| column.cells.len()) {
         table.add_row(columns.iter().map(|column| &column.cells[row]));
     }

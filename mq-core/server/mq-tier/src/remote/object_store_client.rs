@@ -64,7 +64,7 @@ fn s3_builder(endpoint: Option<&str>) -> Result<object_store::aws::AmazonS3Build
         // A signed payload is hashed on a thread of the runtime, where it would delay sends.
         .with_unsigned_payload(true);
     let Some(endpoint) = endpoint else { return Ok(builder) };
-    let url = reqwest_tls::Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = reqwest::Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     url.map(|_| builder.with_endpoint(endpoint)).ok_or("objectStoreEndpoint must be a URL with http:// or https://")
 }
 
