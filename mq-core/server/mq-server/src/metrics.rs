@@ -18,7 +18,7 @@ use mq_net::Listener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Concurrent scrapes. The limit is low because a scrape may read the log.
 const MAX_SCRAPES: usize = 2;
 /// Concurrent connections, each for one request. Further connections are closed.
@@ -104,7 +104,7 @@ async fn scrape(
         text
     });
     match text.await {
-        Ok(text) => ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response(),
+        Ok(text) => ([(header::CONTENT_TYPE, PROMETHEUS_TEXT)], text).into_response(),
         Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the metrics could not be gathered; see the broker's log")
             .into_response(),
     }

@@ -11,7 +11,7 @@ use mq_namesrv::{NameServerHandle, NameServerStats};
 use mq_net::{Listener, NodeTls};
 use tokio_util::sync::CancellationToken;
 
-use crate::metrics::{MAX_CONNECTIONS, OPEN_METRICS};
+use crate::metrics::{MAX_CONNECTIONS, PROMETHEUS_TEXT};
 
 pub(crate) async fn serve(
     server: NameServerHandle,
@@ -25,7 +25,7 @@ pub(crate) async fn serve(
 }
 
 async fn scrape(State(server): State<NameServerHandle>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, OPEN_METRICS)], text(server.stats()))
+    ([(header::CONTENT_TYPE, PROMETHEUS_TEXT)], text(server.stats()))
 }
 
 fn text(stats: NameServerStats) -> String {
@@ -44,7 +44,7 @@ fn text(stats: NameServerStats) -> String {
         ]);
     }
     let families = gauges.into_iter().map(|(name, help, value)| {
-        format!("# HELP {name} {help}.\n# TYPE {name} gauge\n{name}{{node_type=\"namesrv\"}} {value}\n")
+        format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name}{{node_type=\"namesrv\"}} {value}\n")
     });
-    families.chain(["# EOF\n".to_owned()]).collect()
+    families.collect()
 }

@@ -57,7 +57,8 @@ async fn metrics_use_rocketmqs_names_and_labels() {
         format!("rocketmq_commit_messages_total{{{NODE},topic=\"orders\"}} 1"),
         format!("rocketmq_rollback_messages_total{{{NODE},topic=\"orders\"}} 0"),
         format!("rocketmq_finish_message_latency_milliseconds_count{{{NODE},topic=\"orders\"}} 1"),
-        format!("rocketmq_message_size_bucket{{{NODE},le=\"1024.0\",{topic}}} 4"),
+        format!("rocketmq_message_size_bucket{{{NODE},{topic},le=\"1024\"}} 4"),
+        format!("rocketmq_message_size_bucket{{{NODE},{topic},le=\"+Inf\"}} 4"),
         format!("rocketmq_broker_permission{{{NODE}}} {}", perm::READ_WRITE),
         format!("rocketmq_storage_flush_behind_bytes{{{NODE},{disk}}} 0"),
         format!("rocketmq_storage_message_reserve_time_milliseconds{{{NODE},{disk}}} 5000"),
@@ -72,7 +73,6 @@ async fn metrics_use_rocketmqs_names_and_labels() {
     ] {
         assert!(text.lines().any(|exported| exported == line), "{line}\nis not in\n{text}");
     }
-    assert!(text.ends_with("# EOF\n"));
     broker.stop().await.unwrap();
 }
 
@@ -142,7 +142,8 @@ async fn metrics_doc_covers_all_apache_names_and_all_served_metrics() {
     // The broker's own threads count some of these a moment later.
     eventually("all metrics are exported", async || {
         let text = broker.metrics();
-        exported = text.lines().filter_map(|line| line.strip_prefix("# TYPE ").map(Into::into)).collect();
+        let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        exported = types.map(|line| line.replace("_total counter", " counter")).collect();
         exported.is_superset(&wanted)
     })
     .await;

@@ -76,7 +76,7 @@ fn metrics_are_served_only_when_enabled() {
     let (mq, address) = start_with_metrics(directory.path());
     WireClient::connect(mq.broker()).send("orders", "one");
     let response = get(address, "/metrics");
-    assert!(response.starts_with("HTTP/1.1 200") && response.contains("openmetrics-text"), "{response}");
+    assert!(response.starts_with("HTTP/1.1 200") && response.contains("text/plain; version=0.0.4"), "{response}");
     // Counted by the store's own thread, a moment after the send is acknowledged.
     eventually_blocking("the message is counted", || {
         get(address, "/metrics").contains("rocketmq_messages_in_total{cluster=\"DefaultCluster\"")

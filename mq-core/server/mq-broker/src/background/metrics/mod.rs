@@ -89,7 +89,7 @@ fn limit_series(families: &mut [MetricFamily], limit: usize) -> usize {
 }
 
 impl Broker {
-    /// Returns the metrics as OpenMetrics text. It reads the log, so it must not run on a thread that serves
+    /// Returns the metrics in the text format of Prometheus. It reads the log, so it must not run on a thread that serves
     /// connections.
     #[must_use]
     pub fn metrics(&self) -> String {
@@ -105,7 +105,7 @@ impl Broker {
             ("node_id", self.settings.config.broker_name.clone()),
             ("broker_role", if self.replication.is_slave() { "slave" } else { "master" }.to_owned()),
         ];
-        text::print(node, families)
+        text::print(&node, families)
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn label_values_are_escaped() {
         let family = gauge("size", 0).with(vec![("topic", "a\"b\n".to_owned())], 1u64);
-        let text = text::print(vec![("cluster", "c\\d".to_owned())], vec![family]);
+        let text = text::print(&vec![("cluster", "c\\d".to_owned())], vec![family]);
         assert!(text.contains(r#"size{cluster="c\\d",topic="a\"b\n"} 1"#), "{text}");
     }
 }

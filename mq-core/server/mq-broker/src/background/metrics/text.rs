@@ -1,64 +1,70 @@
-//! Prints metrics as OpenMetrics text.
+//! Prints metrics in the text format of Prometheus.
 
-use std::borrow::Cow;
-use std::fmt;
-
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
+use prometheus::TextEncoder;
+use prometheus::proto::{self, MetricType};
 
 use super::{Labels, MetricFamily, MetricKind, MetricValue};
-
-#[derive(Debug)]
-struct MetricFamilies(Vec<MetricFamily>);
-
-impl Collector for MetricFamilies {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        for family in self.0.iter().filter(|family| !family.rows.is_empty()) {
-            let kind = match family.kind {
-                MetricKind::Counter => MetricType::Counter,
-                MetricKind::Gauge => MetricType::Gauge,
-                MetricKind::Histogram => MetricType::Histogram,
-            };
-            let mut metric = encoder.encode_descriptor(family.name, family.help, None, kind)?;
-            for (labels, value) in &family.rows {
-                let mut row = metric.encode_family(labels)?;
-                match value {
-                    MetricValue::Number(value) if family.kind == MetricKind::Counter => {
-                        row.encode_counter::<NoLabelSet, _, u64>(value, None)?;
-                    }
-                    MetricValue::Number(value) => row.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX))?,
-                    MetricValue::Distribution(distribution) => {
-                        row.encode_histogram::<NoLabelSet>(
-                            distribution.sum,
-                            distribution.count(),
-                            &distribution.buckets,
-                            None,
-                        )?;
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// prometheus-client prints values as they are, and Prometheus rejects the whole response for one stray quote.
-fn escape(labels: &mut [(&'static str, String)]) {
-    for (_, value) in labels.iter_mut().filter(|(_, value)| value.contains(['\\', '"', '\n'])) {
-        *value = value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-    }
-}
+use crate::stats::HistogramSnapshot;
 
 /// Prints metrics. Each row gets the labels of `node`.
-pub(super) fn print(mut node: Labels, mut families: Vec<MetricFamily>) -> String {
-    escape(&mut node);
-    families.iter_mut().flat_map(|family| &mut family.rows).for_each(|(labels, _)| escape(labels));
-    let labels = node.into_iter().map(|(name, value)| (Cow::Borrowed(name), Cow::Owned(value)));
-    let mut registry = Registry::with_labels(labels);
-    registry.register_collector(Box::new(MetricFamilies(families)));
-    let mut out = String::new();
-    text::encode(&mut out, &registry).expect("a text takes any write");
-    out
+pub(super) fn print(node: &Labels, mut families: Vec<MetricFamily>) -> String {
+    families.retain(|family| !family.rows.is_empty());
+    let families: Vec<_> = families.into_iter().map(|family| convert_family(node, family)).collect();
+    TextEncoder::new().encode_to_string(&families).expect("each family has a name and a row")
+}
+
+fn convert_family(node: &Labels, MetricFamily { name, help, kind, rows }: MetricFamily) -> proto::MetricFamily {
+    let (metric_type, suffix) = match kind {
+        MetricKind::Counter => (MetricType::COUNTER, "_total"),
+        MetricKind::Gauge => (MetricType::GAUGE, ""),
+        MetricKind::Histogram => (MetricType::HISTOGRAM, ""),
+    };
+    let mut family = proto::MetricFamily::default();
+    family.set_name(format!("{name}{suffix}"));
+    family.set_help(help.to_owned());
+    family.set_field_type(metric_type);
+    let convert_row = |(labels, value): (Labels, MetricValue)| {
+        let mut row = proto::Metric::from_label(node.iter().cloned().chain(labels).map(convert_label).collect());
+        match value {
+            MetricValue::Number(value) if kind == MetricKind::Counter => {
+                let mut counter = proto::Counter::default();
+                counter.set_value(value as f64);
+                row.set_counter(counter);
+            }
+            MetricValue::Number(value) => {
+                let mut gauge = proto::Gauge::default();
+                gauge.set_value(value as f64);
+                row.set_gauge(gauge);
+            }
+            MetricValue::Distribution(distribution) => row.set_histogram(convert_histogram(&distribution)),
+        }
+        row
+    };
+    family.set_metric(rows.into_iter().map(convert_row).collect());
+    family
+}
+
+fn convert_label((name, value): (&str, String)) -> proto::LabelPair {
+    let mut label = proto::LabelPair::default();
+    label.set_name(name.to_owned());
+    label.set_value(value);
+    label
+}
+
+/// The last bucket has no upper bound. The encoder adds it, from the total count.
+fn convert_histogram(distribution: &HistogramSnapshot) -> proto::Histogram {
+    let mut buckets = Vec::new();
+    let mut cumulative_count = 0;
+    for &(upper_bound, count) in distribution.buckets.iter().filter(|(upper_bound, _)| *upper_bound < f64::MAX) {
+        cumulative_count += count;
+        let mut bucket = proto::Bucket::default();
+        bucket.set_upper_bound(upper_bound);
+        bucket.set_cumulative_count(cumulative_count);
+        buckets.push(bucket);
+    }
+    let mut histogram = proto::Histogram::default();
+    histogram.set_sample_count(distribution.count());
+    histogram.set_sample_sum(distribution.sum);
+    histogram.set_bucket(buckets);
+    histogram
 }
