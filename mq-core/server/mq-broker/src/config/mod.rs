@@ -335,13 +335,15 @@ impl BrokerConfig {
         self.store_root.join("config")
     }
 
-    /// Returns the flush mode that the broker uses. Replicas send and acknowledge only synced bytes, so a slave, a
-    /// `SYNC_MASTER` and a member of a replica group ignore `ASYNC_FLUSH`.
+    /// Replicas send and acknowledge only synced bytes, so a slave, a `SYNC_MASTER` and a member of a replica group
+    /// ignore `ASYNC_FLUSH`.
+    pub fn allows_async_flush(&self) -> bool {
+        !self.replication.in_group && self.replication.role == BrokerRole::AsyncMaster
+    }
+
+    /// Returns the flush mode that the broker uses.
     pub fn effective_flush_disk_type(&self) -> FlushDiskType {
-        if self.replication.in_group || self.replication.role != BrokerRole::AsyncMaster {
-            return FlushDiskType::Sync;
-        }
-        self.flush_disk_type
+        if self.allows_async_flush() { self.flush_disk_type } else { FlushDiskType::Sync }
     }
 }
 

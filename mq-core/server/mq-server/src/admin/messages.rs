@@ -67,7 +67,13 @@ pub(super) async fn message(admin: &Admin, command: &MessageSubcommand) -> Resul
             Ok(details(&found.swap_remove(0)))
         }
         MessageSubcommand::Send(options) => sender::send(admin, options).await,
-        MessageSubcommand::Read(options) => Ok(list(&reader::read(admin, options).await?)),
+        MessageSubcommand::Read(options) => {
+            let found = reader::read(admin, options).await?;
+            if found.len() < options.limit() {
+                return Ok(list(&found));
+            }
+            Ok(list(&found).remark(format!("the limit of {} was reached; raise --count to look for more", found.len())))
+        }
         MessageSubcommand::Query { topic, key } => {
             let found = admin.messages_by_key(topic, key, false).await?;
             ensure!(!found.is_empty(), "no message of {topic} has the key {key}");

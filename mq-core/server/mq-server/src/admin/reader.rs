@@ -120,7 +120,7 @@ impl ReadMessagesOptions {
         MessageFilter { tags: None, property: self.property.clone(), body: self.body.clone() }
     }
 
-    fn limit(&self) -> usize {
+    pub(super) fn limit(&self) -> usize {
         self.count.unwrap_or(DEFAULT_COUNT) as usize
     }
 }

@@ -139,8 +139,10 @@ fn sync(facts: &SystemFacts) -> CheckResult {
     };
     let found = format!("4 KiB in {:.1?}, the slowest {:.1?}", times.median, times.slowest);
     if times.median > SLOW_SYNC {
-        let fix = "each acknowledgement waits for a sync: use an SSD, or accept losses with flushDiskType=ASYNC_FLUSH";
-        CheckResult::warn("fdatasync", found, fix)
+        let fix = "each acknowledgement waits for a sync: use an SSD";
+        let alternative =
+            if facts.allows_async_flush { ", or accept losses with flushDiskType=ASYNC_FLUSH" } else { "" };
+        CheckResult::warn("fdatasync", found, format!("{fix}{alternative}"))
     } else {
         CheckResult::ok("fdatasync", found)
     }
@@ -339,6 +341,7 @@ mod tests {
         SystemFacts {
             settings: Ok(()),
             flush_disk_type: FlushDiskType::Sync,
+            allows_async_flush: true,
             clean_forcibly: false,
             store_root: PathBuf::from("store"),
             segment_bytes: GIB,
@@ -446,6 +449,13 @@ mod tests {
             assert_eq!((finding.verdict, finding.what), (verdict, what));
             assert!(finding.fix.contains(fix), "{finding:?}");
         }
+    }
+
+    #[test]
+    fn async_flush_is_not_suggested_to_a_role_that_ignores_it() {
+        let mut facts = SystemFacts { allows_async_flush: false, ..healthy() };
+        slow_down_syncs(&mut facts);
+        assert_eq!(sync(&facts).fix, "each acknowledgement waits for a sync: use an SSD");
     }
 
     #[test]

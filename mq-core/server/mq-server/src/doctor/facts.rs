@@ -80,6 +80,7 @@ pub(super) struct SystemFacts {
     /// The error with which a broker would reject these settings.
     pub(super) settings: Result<(), ConfigError>,
     pub(super) flush_disk_type: FlushDiskType,
+    pub(super) allows_async_flush: bool,
     pub(super) clean_forcibly: bool,
     pub(super) store_root: PathBuf,
     pub(super) segment_bytes: u64,
@@ -129,6 +130,7 @@ impl SystemFacts {
         Self {
             settings: config.check(disk.as_ref().map_or(u64::MAX, |disk| disk.total_bytes)),
             flush_disk_type: config.effective_flush_disk_type(),
+            allows_async_flush: config.allows_async_flush(),
             clean_forcibly: config.live.clean_forcibly,
             segment_bytes: segment_bytes(&store_root).unwrap_or(config.commit_log_segment_bytes),
             store: store_state(&store_root),

@@ -237,6 +237,11 @@ fn manual_operations(cli: &AdminCli, directory: &Path) {
     );
     assert_eq!(column(&cli.json("message read parcels --from 1h --until 30m"), "body"), Vec::<Value>::new());
     assert_eq!(column(&cli.json("message read parcels --count 1"), "body"), ["one"]);
+    for (count, is_cut) in [("1", true), ("32", false)] {
+        let (_, table, _) =
+            run_mq(&["admin", "--namesrv", &cli.name_server, "message", "read", "parcels", "--count", count]);
+        assert_eq!(table.contains("raise --count"), is_cut, "{table}");
+    }
     let id = heavy[0]["unique_key"].as_str().expect("text");
     assert_eq!(cli.wait_for_json(&format!("message trace --id {id}"))[0]["group"], "mq-admin");
     let entries = cli.json("topic entries parcels --queue 1 --from 1 --group drivers");
