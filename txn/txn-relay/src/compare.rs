@@ -31,7 +31,7 @@ const CLOCK_MARGIN: Duration = Duration::from_secs(600);
 const DIFFERENT: u8 = 3;
 /// [`timer_transactions`] misses a timer without its transaction's id, and no consumer has that message yet.
 const MOVED_TIMER_WARNING: &str = "A delayed message that a drain has moved will still be delivered. If it is listed as \
-                                   moved, check only the other messages of its call. It may also be listed as lost, so \
+                                   moved, check only the other messages of its call. It may also be listed as possibly lost, so \
                                    run `mq explain KEY` first, and do not publish a message that it finds";
 
 #[derive(Args)]
@@ -49,7 +49,7 @@ pub(crate) struct CompareArguments {
     /// Compare the transactions that began before this time [default: now].
     #[arg(long, value_name = "TIME")]
     until: Option<Timestamp>,
-    /// Compare without this removed broker. Messages that it delivered after --since count as lost. Can be repeated.
+    /// Compare without this removed broker. Messages that it delivered after --since are listed as possibly lost. Can be repeated.
     #[arg(long, value_name = "NAME")]
     ignore_removed: Vec<String>,
 }
@@ -125,7 +125,9 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     }
     admin.client().close();
 
-    print_rows("lost", &lost)?;
+    // A removed broker may have delivered such a message.
+    let lost_label = if has_removed_brokers { "possibly lost" } else { "lost" };
+    print_rows(lost_label, &lost)?;
     print_rows("moved", &moved)?;
     print_rows("phantom", &phantoms)?;
     ensure_complete(born.start, horizon, &found.expired, &removed)?;
@@ -133,7 +135,7 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
         writeln!(
             std::io::stderr(),
             "Removed brokers ({}) were not compared. If they were still in use after --since, their phantoms are \
-             missing and messages that they delivered are listed as lost. If in doubt, publish again only what the \
+             missing and messages that they delivered are listed as possibly lost. If in doubt, publish again only what the \
              consumers' tables lack. {MOVED_TIMER_WARNING}.",
             ignore_removed.join(", ")
         )?;
@@ -141,7 +143,7 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     let brokers: Vec<&str> = masters.iter().map(|master| master.name.as_str()).collect();
     writeln!(
         std::io::stderr(),
-        "Compared {} committed transactions of {group} with {}: {} lost, {} phantom.\n\
+        "Compared {} committed transactions of {group} with {}: {} {lost_label}, {} phantom.\n\
          Plain messages have no half message, and were not compared.",
         markers.len(),
         brokers.join(", "),
@@ -208,8 +210,7 @@ impl BrokerTransactions {
         let queue = MessageQueue { topic: topic::HALF.to_owned(), broker_name: master.name.clone(), queue_id: 0 };
         let stats = admin.topic_stats(topic::HALF).await?.offset_table;
         let (_, offsets) = stats.iter().find(|(key, _)| key.0 == queue).context("it has no queue of half messages")?;
-        let earliest = UnixMillis(born.start.0 - CLOCK_MARGIN.as_millis() as i64);
-        let start = admin.offset_at(&queue, earliest).await?.max(QueueOffset(offsets.min_offset));
+        let start = scan_start(admin, &queue, born.start, QueueOffset(offsets.min_offset)).await?;
         if offsets.min_offset > 0 && start.0 == offsets.min_offset {
             self.expired.push(master.name.clone());
         }
@@ -256,10 +257,9 @@ async fn timer_transactions(
     markers: &[CommittedMarker],
     since: UnixMillis,
 ) -> Result<BTreeSet<TransactionId>> {
-    let earliest = UnixMillis(since.0 - CLOCK_MARGIN.as_millis() as i64);
     let mut ids = BTreeSet::new();
     for (key, offsets) in admin.topic_stats(topic::TIMER).await?.offset_table {
-        let start = admin.offset_at(&key.0, earliest).await?.max(QueueOffset(offsets.min_offset));
+        let start = scan_start(admin, &key.0, since, QueueOffset(offsets.min_offset)).await?;
         let each = |timer: ReceivedMessage| {
             if timer.queue_offset.0 >= offsets.max_offset {
                 return ControlFlow::Break(());
@@ -276,6 +276,12 @@ async fn timer_transactions(
         admin.scan(&key.0, start, &Filter::all(), u32::MAX, each).await?;
     }
     Ok(ids)
+}
+
+/// Returns the first offset at which a transaction that began at `since` or later may be stored.
+async fn scan_start(admin: &Admin, queue: &MessageQueue, since: UnixMillis, first: QueueOffset) -> Result<QueueOffset> {
+    let earliest = UnixMillis(since.0 - CLOCK_MARGIN.as_millis() as i64);
+    Ok(admin.offset_at(queue, earliest).await?.max(first))
 }
 
 /// Parses `number/count`.
@@ -357,7 +363,7 @@ fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String], r
     );
     ensure!(
         removed.is_empty(),
-        "THE LIST IS NOT RELIABLE: the transactions of removed brokers ({}) are listed as lost, and their phantoms are \
+        "THE LIST IS NOT RELIABLE: the transactions of removed brokers ({}) are listed as possibly lost, and their phantoms are \
          missing. Pass --ignore-removed for each, and publish again only what the consumers' tables lack. Keep \
          --since, because a later time could hide a lost message. {MOVED_TIMER_WARNING}",
         removed.join(", ")

@@ -201,13 +201,21 @@ async fn timers_that_a_drain_has_moved_are_not_called_lost() {
     eventually("the broker is removed", async || Box::pin(admin.remove_broker("drained")).await).await;
     drained.stop().await.unwrap();
     eventually("one broker remains", async || equal(admin.masters().await.unwrap().len(), 1)).await;
-    let rows = ["lost ORDER_PAID missing", "moved ORDER_PAID direct", "moved ORDER_PAID relayed"];
-    database.compare_with(&successor, GROUP, &["--ignore-removed", "drained"]).await.expect(3, &rows[1..], "0 lost");
+    let rows = ["possibly lost ORDER_PAID missing", "moved ORDER_PAID direct", "moved ORDER_PAID relayed"];
+    database.compare_with(&successor, GROUP, &["--ignore-removed", "drained"]).await.expect(
+        3,
+        &rows[1..],
+        "0 possibly lost",
+    );
 
     let id = database.commit(&destroyed, paid("missing").delay_from_commit(DELAY)).await;
     let forwarded = Message::new("REMINDER", "{}").delay(DELAY).property(TRANSACTION_ID_PROPERTY, id.to_string());
     let producer = Producer::builder(successor.name_servers()).build().await.unwrap();
     producer.send(forwarded).await.unwrap();
     producer.close().await;
-    database.compare_with(&successor, GROUP, &["--ignore-removed", "drained"]).await.expect(3, &rows, "1 lost");
+    database.compare_with(&successor, GROUP, &["--ignore-removed", "drained"]).await.expect(
+        3,
+        &rows,
+        "1 possibly lost",
+    );
 }
