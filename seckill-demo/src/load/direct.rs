@@ -4,6 +4,7 @@
 
 use std::path::Path as FilePath;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
 use axum::extract::{FromRef, State};
@@ -30,6 +31,7 @@ struct DirectSaleState {
     /// Has connections of its own, so that the counts do not wait behind the buyers.
     sales: SaleStore,
     access: Arc<AccessControl>,
+    begun_purchases: Arc<AtomicU64>,
 }
 
 impl FromRef<DirectSaleState> for Arc<AccessControl> {
@@ -38,8 +40,13 @@ impl FromRef<DirectSaleState> for Arc<AccessControl> {
     }
 }
 
-/// Returns the paths of the flash sale that a load uses, on a new SQLite file.
-pub(crate) async fn routes(file: &FilePath, access: Arc<AccessControl>) -> Result<Router> {
+/// Returns the paths of the flash sale that a load uses, on a new SQLite file. `begun_purchases` counts each purchase as it
+/// reaches the database.
+pub(crate) async fn routes(
+    file: &FilePath,
+    access: Arc<AccessControl>,
+    begun_purchases: Arc<AtomicU64>,
+) -> Result<Router> {
     let url = database::sqlite_url(file);
     let db = database::connect(&url).await?;
     schemas::ORDERS.migrate(&db).await?;
@@ -52,7 +59,7 @@ pub(crate) async fn routes(file: &FilePath, access: Arc<AccessControl>) -> Resul
         .route("/sales/{sale}/warm-up", nothing.clone())
         .route("/sales/{sale}/stop", nothing)
         .route("/sales/{sale}/purchases", post(buy));
-    Ok(routes.with_state(DirectSaleState { db, sales, access }))
+    Ok(routes.with_state(DirectSaleState { db, sales, access, begun_purchases }))
 }
 
 async fn create(
@@ -81,6 +88,7 @@ async fn buy(
 ) -> Reply<Value> {
     let purchase =
         Purchase { purchase_id: Uuid::now_v7().to_string(), sale_id: sale_id.clone(), user_id, quantity: 1, epoch: 0 };
+    app.begun_purchases.fetch_add(1, Ordering::Relaxed);
     let tx = database::begin(&app.db).await?;
     let outcomes = purchases::place(&tx, &sale_id, &[purchase], Clock::system().now_ms()).await?;
     // Each buyer of a load comes once, so only the stock can reject a purchase.

@@ -1,7 +1,8 @@
 //! Runs a load and takes samples of it, for live charts.
 
-use std::mem::take;
+use std::mem::{replace, take};
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,8 @@ pub(crate) struct LoadSample {
     sold_out: f64,
     /// Requests with any other response, or with none.
     failed: f64,
+    /// Purchases that have reached the database, also those that still wait there or that it has rejected.
+    database_purchases: f64,
     /// Orders that the database has written.
     orders: f64,
     /// `null` if there was no response.
@@ -40,7 +43,14 @@ pub(crate) struct LoadSample {
 }
 
 /// Passes on a sample each second, and one at the end.
-pub(crate) async fn run(options: LoadOptions, on_sample: impl Fn(LoadSample)) -> Result<LoadReport> {
+///
+/// `begun_purchases` counts the purchases that reach the database without a queue. With a queue it is `None`: the consumer then
+/// takes new purchases only after it has written the previous ones, so its orders are all that reaches the database.
+pub(crate) async fn run(
+    options: LoadOptions,
+    begun_purchases: Option<&AtomicU64>,
+    on_sample: impl Fn(LoadSample),
+) -> Result<LoadReport> {
     let mut sampler = LoadSampler { buyers: options.buyers as u64, rate: options.rate, ..LoadSampler::default() };
     let load = PreparedLoad::prepare(options).await?;
     let sale = load.sale.clone();
@@ -54,7 +64,8 @@ pub(crate) async fn run(options: LoadOptions, on_sample: impl Fn(LoadSample)) ->
         // A database that does not respond now leaves a gap in the chart.
         if let Ok(stock) = sale.stock().await {
             receiver.try_iter().for_each(|(kind, took)| sampler.count(kind, took));
-            on_sample(sampler.sample(started.elapsed(), stock));
+            let purchases = begun_purchases.map_or(stock.orders, |count| count.load(Ordering::Relaxed));
+            on_sample(sampler.sample(started.elapsed(), stock, purchases));
         }
         if let Ok(report) = ended {
             return report?;
@@ -70,6 +81,7 @@ struct LoadSampler {
     rejected: u64,
     sampled_at: Duration,
     sampled_orders: u64,
+    sampled_purchases: u64,
     recent: RecentResponseStats,
 }
 
@@ -93,7 +105,7 @@ impl LoadSampler {
         self.recent.times.record(took);
     }
 
-    fn sample(&mut self, at: Duration, stock: DatabaseStock) -> LoadSample {
+    fn sample(&mut self, at: Duration, stock: DatabaseStock, database_purchases: u64) -> LoadSample {
         let RecentResponseStats { accepted, sold_out, failed, times } = take(&mut self.recent);
         let seconds = (at - self.sampled_at).as_secs_f64();
         let arrived = |at: Duration| self.buyers.min((at.as_secs_f64() * f64::from(self.rate)).ceil() as u64);
@@ -102,6 +114,7 @@ impl LoadSampler {
         self.sampled_at = at;
         let orders = stock.orders.saturating_sub(self.sampled_orders);
         self.sampled_orders = stock.orders;
+        let purchases = database_purchases.saturating_sub(replace(&mut self.sampled_purchases, database_purchases));
         let responses = accepted + sold_out + failed;
         LoadSample {
             at_s: at.as_secs_f64(),
@@ -109,6 +122,7 @@ impl LoadSampler {
             accepted: f64::from(accepted) / seconds,
             sold_out: f64::from(sold_out) / seconds,
             failed: f64::from(failed) / seconds,
+            database_purchases: purchases as f64 / seconds,
             orders: orders as f64 / seconds,
             p50_ms: (responses > 0).then(|| times.percentile_ms(50.0)),
             p99_ms: (responses > 0).then(|| times.percentile_ms(99.0)),
@@ -134,11 +148,19 @@ mod tests {
             sampler.count(kind, Duration::from_millis(1));
         }
         let with_orders = |orders| DatabaseStock { units: 2, sold: 0, reserved: orders, orders };
-        let first = sampler.sample(Duration::from_millis(500), with_orders(1));
+        let first = sampler.sample(Duration::from_millis(500), with_orders(1), 1);
         assert_eq!([first.arrivals, first.accepted, first.sold_out, first.failed], [10.0, 4.0, 2.0, 2.0]);
         assert_eq!((first.waiting, first.left, first.p99_ms), (2, 1, Some(1.0)));
-        let second = sampler.sample(Duration::from_secs(2), with_orders(2));
+        let second = sampler.sample(Duration::from_secs(2), with_orders(2), 2);
         assert_eq!((second.arrivals, second.waiting, second.left, second.p99_ms), (2.0, 4, 0, None));
         assert_eq!([first.orders, second.orders], [2.0, 1.0 / 1.5]);
+    }
+
+    #[test]
+    fn database_that_writes_nothing_still_shows_its_load() {
+        let mut sampler = LoadSampler { buyers: 100, rate: 10, ..LoadSampler::default() };
+        let stock = DatabaseStock { units: 50, sold: 0, reserved: 0, orders: 0 };
+        let samples = [(1, 10), (3, 30)].map(|(at_s, begun)| sampler.sample(Duration::from_secs(at_s), stock, begun));
+        assert_eq!(samples.map(|sample| (sample.database_purchases, sample.orders)), [(10.0, 0.0); 2]);
     }
 }

@@ -2,6 +2,8 @@
 //! the other's processors.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use anyhow::{Result, ensure};
 use mq_net::Listener;
@@ -103,20 +105,23 @@ impl LoadRequest {
     }
 
     pub(super) async fn compare(self, site: &DemoSite) -> Result<()> {
-        self.send(site.at.sale, &site.load, |comparison| &mut comparison.queued).await?;
+        self.send(site.at.sale, None, &site.load, |comparison| &mut comparison.queued).await?;
         let directory = tempfile::tempdir_in(&site.data)?;
-        let routes = Box::pin(direct::routes(&directory.path().join("direct.db"), site.access.clone())).await?;
+        let begun_purchases = Arc::<AtomicU64>::default();
+        let file = directory.path().join("direct.db");
+        let routes = Box::pin(direct::routes(&file, site.access.clone(), begun_purchases.clone())).await?;
         let listener = Listener::bind(loopback(0)).await?;
         let service = listener.local_addr()?;
         let stop = CancellationToken::new();
         mq_process::spawn(http::serve(listener, routes, stop.clone()));
         let _stop_at_the_end = stop.drop_guard();
-        self.send(service, &site.load, |comparison| &mut comparison.direct).await
+        self.send(service, Some(&begun_purchases), &site.load, |comparison| &mut comparison.direct).await
     }
 
     async fn send(
         self,
         service: SocketAddr,
+        begun_purchases: Option<&AtomicU64>,
         job: &BackgroundJob<LoadComparison>,
         run: fn(&mut LoadComparison) -> &mut LoadRun,
     ) -> Result<()> {
@@ -130,7 +135,8 @@ impl LoadRequest {
             buyers: self.users as usize,
             addresses: ADDRESSES,
         };
-        let report = sampling::run(options, |sample| job.update(|both| run(both).samples.push(sample))).await?;
+        let report =
+            sampling::run(options, begun_purchases, |sample| job.update(|both| run(both).samples.push(sample))).await?;
         job.update(|both| run(both).totals = Some(report.into()));
         Ok(())
     }

@@ -22,7 +22,7 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
   await expect(cells(closing, "Oversold")).toHaveText(["0", "0"]);
   await expect(page.getByRole("img", { name: /queue p99: at most [1-9].*database p99: at most [1-9]/ })).toBeVisible();
   await expect(page.getByRole("img", { name: /queue orders written: at most [1-9]/ })).toBeVisible();
-  await expect(page.getByText(/the database peaked at [1-9]\d* orders a second instead of [1-9]/)).toBeVisible();
+  await expect(page.getByText(/the database peaked at [1-9]\d* purchases a second instead of [1-9]/)).toBeVisible();
   await expect(page.getByText(/^Chosen rate: [1-9]/)).toBeVisible();
   await inspect(page, "load");
 

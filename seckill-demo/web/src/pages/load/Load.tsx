@@ -21,10 +21,11 @@ import { OrderRate } from "./OrderRate";
 
 const CHARTS: { title: Text; measures: Measure[]; isLogarithmic?: boolean }[] = [
   {
-    title: ["Peak and database, per second", "每秒请求峰值与数据库写入"],
+    title: ["Peak and database, per second", "每秒请求峰值与数据库负载"],
     measures: [
-      { field: "orders", name: ["orders written", "写入的订单"] },
+      { field: "database_purchases", name: ["purchases at the database", "到达数据库的抢购"] },
       { field: "arrivals", name: ["buyers arriving", "到达的买家"] },
+      { field: "orders", name: ["orders written", "写入的订单"] },
     ],
   },
   { title: ["Backlog", "积压"], measures: [{ field: "waiting" }] },
@@ -121,11 +122,12 @@ function stage({ queued }: Demo["LoadComparison"]): Text {
 }
 
 function conclusion({ queued, direct }: Demo["LoadComparison"]): Text {
-  const peak = ({ samples }: Demo["LoadRun"]) => Math.round(Math.max(0, ...samples.map(({ orders }) => orders)));
+  const peak = ({ samples }: Demo["LoadRun"]) =>
+    Math.round(Math.max(0, ...samples.map((sample) => sample.database_purchases)));
   const p99 = ({ totals }: Demo["LoadRun"]) => duration(totals?.responses.p99_ms ?? 0);
   return [
-    `With the queue, the load on the database peaked at ${peak(queued)} orders a second instead of ${peak(direct)}, and 99 % of the buyers had a response within ${p99(queued)} instead of ${p99(direct)}.`,
-    `经过队列时，数据库的峰值负载为每秒 ${peak(queued)} 笔订单（直连为 ${peak(direct)} 笔），99% 的买家在 ${p99(queued)} 内得到响应（直连为 ${p99(direct)}）。`,
+    `With the queue, the load on the database peaked at ${peak(queued)} purchases a second instead of ${peak(direct)}, and 99 % of the buyers had a response within ${p99(queued)} instead of ${p99(direct)}.`,
+    `经过队列时，数据库的峰值负载为每秒 ${peak(queued)} 次抢购（直连为 ${peak(direct)} 次），99% 的买家在 ${p99(queued)} 内得到响应（直连为 ${p99(direct)}）。`,
   ];
 }
 

@@ -10,7 +10,8 @@ function rejection(reason: Api["VerdictRejection"]): string {
   // A history has only rejections with fields.
   if (typeof reason === "string") return reason;
   if ("contrary" in reason) return `该事务${STATES[reason.contrary][1][1]}，以第一次的结果为准`;
-  if ("incomplete" in reason) return `Broker 只收到 ${reason.incomplete.total} 条消息中的 ${reason.incomplete.present} 条`;
+  if ("incomplete" in reason)
+    return `Broker 只收到 ${reason.incomplete.total} 条消息中的 ${reason.incomplete.present} 条`;
   if ("homeQueueGone" in reason) return `主题已缩容，顺序键所在的队列 ${reason.homeQueueGone} 不存在`;
   return `前序消息（${position(reason.predecessorNotReady)}）正在挂起或恢复`;
 }
