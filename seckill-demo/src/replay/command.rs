@@ -12,7 +12,7 @@ use txn_sdk::failpoints;
 
 use super::commit_order::refunded_before_paid;
 use super::outcome::Claim;
-use super::{CrashPointComparison, CrashReplayOptions, paid_no_red_packet};
+use super::{CrashReplayOptions, ReplayProgress, paid_no_red_packet};
 use crate::config::{ReplayArgs, ReplayScenario};
 
 pub async fn run(args: ReplayArgs, shutdown: CancellationToken) -> Result<ExitCode> {
@@ -59,7 +59,7 @@ fn print_report(report: &(impl Display + Serialize), claims: &[Claim], as_json: 
     Ok(claims.iter().all(|claim| claim.holds))
 }
 
-fn show_progress(rows: &[CrashPointComparison]) {
+fn show_progress(ReplayProgress { rows, .. }: &ReplayProgress) {
     let done = rows.iter().filter(|row| row.results.iter().all(|result| result.audit.is_some())).count();
     eprint(&format!("\r{done}/{} crash points", rows.len()));
 }

@@ -16,11 +16,14 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use futures_util::FutureExt;
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 pub use outcome::{CrashPointComparison, CrashReplayReport, RedPacketAudit, VariantResult};
 pub use points::{CrashKind, CrashPoint, CrashTarget, POINTS, ShopVariant, select};
+pub use timeline::OrderStep;
 
 /// Cases that run in parallel. Each has four processes, or seven with a replica group, which mostly wait.
 const PARALLEL_CASES: usize = 4;
@@ -35,19 +38,35 @@ pub struct CrashReplayOptions {
     pub data: PathBuf,
 }
 
-/// Replays every selected point in each variant. `progress` gets all rows at the start and after each case.
+/// The results of a replay so far.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct ReplayProgress {
+    /// The steps of the order that has crashed between its commit and its verdict, once that point is replayed.
+    pub story: Vec<OrderStep>,
+    pub rows: Vec<CrashPointComparison>,
+}
+
+impl ReplayProgress {
+    /// Returns the progress before the first case. `points` selects as [`CrashReplayOptions::points`] does.
+    #[must_use]
+    pub fn new(points: &[String]) -> Self {
+        Self { story: Vec::new(), rows: select(points).into_iter().map(CrashPointComparison::new).collect() }
+    }
+}
+
+/// Replays every selected point in each variant. `on_progress` is called at the start and after each case.
 pub async fn paid_no_red_packet(
     options: CrashReplayOptions,
-    progress: impl Fn(&[CrashPointComparison]),
+    on_progress: impl Fn(&ReplayProgress),
 ) -> Result<CrashReplayReport> {
     ensure!(options.orders >= 2, "--orders must be at least 2: the second order is the one that crashes");
     let points = select(&options.points);
     ensure!(!points.is_empty(), "no crash point is called that; see --help for their names");
-    let mut rows = points.iter().map(|point| CrashPointComparison::new(point)).collect::<Vec<_>>();
+    let mut progress = ReplayProgress::new(&options.points);
     let mut cases = JoinSet::new();
     let permits = Arc::new(Semaphore::new(PARALLEL_CASES));
     for (index, point) in points.into_iter().enumerate() {
-        for (column, &VariantResult { variant, .. }) in rows[index].results.iter().enumerate() {
+        for (column, &VariantResult { variant, .. }) in progress.rows[index].results.iter().enumerate() {
             let permits = permits.clone();
             let orders = options.orders;
             let dir = options.data.join(format!("{index:02}-{variant:?}").to_lowercase());
@@ -61,13 +80,12 @@ pub async fn paid_no_red_packet(
             );
         }
     }
-    progress(&rows);
-    let mut story = Vec::new();
+    on_progress(&progress);
     while let Some(result) = cases.join_next().await {
         let (index, column, outcome) = result??;
-        rows[index].results[column].audit = Some(outcome.audit);
-        story.extend(outcome.story);
-        progress(&rows);
+        progress.rows[index].results[column].audit = Some(outcome.audit);
+        progress.story.extend(outcome.story);
+        on_progress(&progress);
     }
-    Ok(CrashReplayReport::new(options.orders, story, rows))
+    Ok(CrashReplayReport::new(options.orders, progress.story, progress.rows))
 }

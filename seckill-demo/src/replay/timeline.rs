@@ -2,14 +2,16 @@
 
 use anyhow::Result;
 use mq_admin::Admin;
-use mq_admin::explain::{Explanation, Stage};
+use mq_admin::explain::{Explanation, Stage, StepDetail};
+use schemars::JsonSchema;
 use serde::Serialize;
 use shop_platform::events::ORDER_EVENTS;
 
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct OrderStep {
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct OrderStep {
     pub(super) after_ms: i64,
     pub(super) stage: Stage,
+    pub(super) detail: Option<StepDetail>,
     /// The event's tag, such as `PAID`.
     pub(super) event: String,
     pub(super) what: String,
@@ -25,7 +27,7 @@ pub(super) async fn read_steps(admin: &Admin, order: &str) -> Result<Vec<OrderSt
             Stage::Half => "stored as a half message, which no consumer sees".to_owned(),
             _ => step.effect.unwrap_or(step.what),
         };
-        OrderStep { after_ms: step.at.0 - start_ms, stage: step.stage, event, what }
+        OrderStep { after_ms: step.at.0 - start_ms, stage: step.stage, detail: step.detail, event, what }
     });
     Ok(steps.collect())
 }

@@ -27,7 +27,7 @@ use super::consumers::{Backlog, DeadLetter};
 use super::job::{JobRunningError, JobStatus};
 use super::{DemoPageSettings, DemoSite, pages};
 use crate::faults::{Fault, FaultError, FaultOutcome, FaultSwitchStatus, IncidentKind};
-use crate::replay::{self, CrashPointComparison, CrashReplayOptions};
+use crate::replay::{self, CrashReplayOptions, ReplayProgress};
 use crate::stack::control::ProcessStatus;
 
 pub const ABOUT: ApiInfo = ApiInfo {
@@ -218,14 +218,14 @@ async fn start_load(
     Ok(AcceptedResponse(job.start(LoadComparison::default(), stopping, comparing)?))
 }
 
-async fn replayed(State(site): State<DemoSite>) -> Json<JobStatus<Vec<CrashPointComparison>>> {
+async fn replayed(State(site): State<DemoSite>) -> Json<JobStatus<ReplayProgress>> {
     Json(site.replay.status())
 }
 
 async fn replay_events(
     State(site): State<DemoSite>,
     Extension(stopping): Extension<ShutdownSignal>,
-) -> StreamResponse<JobStatus<Vec<CrashPointComparison>>> {
+) -> StreamResponse<JobStatus<ReplayProgress>> {
     EventStream::snapshots(stopping, move || ready(Ok(site.replay.status()))).await
 }
 
@@ -242,12 +242,12 @@ async fn start_replay(
     _: AdminUser,
     Extension(ShutdownSignal(stopping)): Extension<ShutdownSignal>,
     JsonBody(CrashReplayRequest { points }): JsonBody<CrashReplayRequest>,
-) -> JobResponse<Vec<CrashPointComparison>> {
+) -> JobResponse<ReplayProgress> {
     if !failpoints::ARE_BUILT {
         return Err(FaultError::NoCrashPoints.into());
     }
-    let rows: Vec<_> = replay::select(&points).into_iter().map(CrashPointComparison::new).collect();
-    if rows.is_empty() {
+    let progress = ReplayProgress::new(&points);
+    if progress.rows.is_empty() {
         let detail = "no crash point is called that: name producer, broker, master or consumer";
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "unknown_point", detail));
     }
@@ -258,9 +258,9 @@ async fn start_replay(
         if options.data.exists() {
             tokio::fs::remove_dir_all(&options.data).await?;
         }
-        replay::paid_no_red_packet(options, |rows| job.update(|shown| *shown = rows.to_vec())).await.map(drop)
+        replay::paid_no_red_packet(options, |progress| job.update(|shown| shown.clone_from(progress))).await.map(drop)
     };
-    Ok(AcceptedResponse(site.replay.start(rows, stopping, replaying)?))
+    Ok(AcceptedResponse(site.replay.start(progress, stopping, replaying)?))
 }
 
 fn failed(error: anyhow::Error) -> Problem {

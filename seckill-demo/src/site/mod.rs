@@ -30,7 +30,7 @@ use self::comparison::{LoadComparison, LoadRequest};
 use self::consumers::ConsumerMonitor;
 use self::job::BackgroundJob;
 use crate::faults::FaultInjector;
-use crate::replay::{CrashPointComparison, POINTS};
+use crate::replay::ReplayProgress;
 use crate::stack::control::SupervisorHandle;
 use crate::stack::programs::{ADMIN_TOKEN, PASSWORD, SESSION_KEY, StackAddresses, USERS};
 use crate::stack::up::ShopProcessStack;
@@ -46,7 +46,7 @@ pub struct DemoSite {
     faults: FaultInjector,
     consumers: ConsumerMonitor,
     load: BackgroundJob<LoadComparison>,
-    replay: BackgroundJob<Vec<CrashPointComparison>>,
+    replay: BackgroundJob<ReplayProgress>,
 }
 
 /// What the pages have to know about this demo.
@@ -90,7 +90,7 @@ impl DemoSite {
             faults: FaultInjector::new(stack).await?,
             consumers: ConsumerMonitor { admin, control: stack.control.clone() },
             load: BackgroundJob::idle(LoadComparison::default()),
-            replay: BackgroundJob::idle(POINTS.iter().map(CrashPointComparison::new).collect()),
+            replay: BackgroundJob::idle(ReplayProgress::new(&[])),
         })
     }
 

@@ -1,4 +1,4 @@
-import { cells, choose, press, row, stat } from "@checkback/ui/testing";
+import { cells, choose, panel, press, row, stat } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
 import { inspect, test } from "./shop";
 
@@ -13,4 +13,13 @@ test("a replay shows that a consumer without an inbox doubles a red packet", asy
   await expect(cells(row(page, "before the acknowledgement"), "Checkback")).toHaveText("ok");
   await expect(stat(page, "Checkback: wrong cents")).toHaveText(process.env.PICTURES ? "264" : "0");
   await inspect(page, "replay");
+});
+
+test("a replay of the producer's crashes begins with the story of one order", async ({ page }) => {
+  await page.goto("/#/replay");
+  await choose(page, "Producer");
+  await press(page, "Run the replay");
+  const story = panel(page, "One order");
+  await expect(story).toContainText(/Half message.*Commit.*Crash.*Checkback.*OP record.*Red packet/);
+  await expect(stat(page, "Crash points done")).toHaveText(/^(\d+) \/ \1$/);
 });

@@ -5,6 +5,7 @@ import { operator, visitor } from "../../api/clients";
 import { useEvents } from "../../api/live";
 import type { Demo } from "../../api/types";
 import { JobFailure } from "../../ui/JobFailure";
+import { Story } from "./Story";
 
 type Row = Demo["CrashPointComparison"];
 
@@ -52,9 +53,8 @@ const CHINESE_POINTS: Record<string, string> = {
 
 export default function Replay() {
   const t = useText();
-  const job = useEvents<Demo["Job_of_Array_of_CrashPointComparison"]>((stream) =>
-    visitor.GET("/demo/replay/events", stream),
-  );
+  const job = useEvents<Demo["Job_of_ReplayProgress"]>((stream) => visitor.GET("/demo/replay/events", stream));
+  const story = job.data?.progress.story ?? [];
   const [target, setTarget] = useState("");
   const targets = [
     { value: "", label: t("All", "全部") },
@@ -83,8 +83,9 @@ export default function Replay() {
           onChange={(event) => setTarget(event.target.value)}
         />
       </div>
+      {story.length > 0 && <Story story={story} />}
       <LivePanel title={t("Red packets after each crash", "每次崩溃后的红包")} of={job}>
-        {({ state, error, progress: rows }) => (
+        {({ state, error, progress: { rows } }) => (
           <>
             <JobFailure error={error} />
             <div role="status">{state !== "idle" && <Totals rows={rows} />}</div>
