@@ -12,7 +12,7 @@ use mq_bench::statistics::SamplesByMetric;
 use mq_bench::usage::with_peak_memory;
 use mq_testkit::cluster::TestNameServer;
 
-use super::scenarios::Operation::{self, BatchSend, Latency, Pop, Pull, Transaction};
+use super::scenarios::Operation::{self, BatchSend, Latency, Pop, Pull, Transaction, TransactionOnManyConnections};
 use super::scenarios::{self, LOAD, Protocol, counted, timed};
 use super::servers::{ApacheServer, BenchmarkServer, CheckbackServer, check_space};
 
@@ -78,7 +78,9 @@ pub(crate) fn compare(options: &CompareApacheOptions) -> Result<()> {
 
 fn operations(protocol: Protocol) -> &'static [Operation] {
     match protocol {
-        Protocol::Remoting => &[Operation::Send, BatchSend, Transaction, Pull, Pop, Latency],
+        Protocol::Remoting => {
+            &[Operation::Send, BatchSend, Transaction, TransactionOnManyConnections, Pull, Pop, Latency]
+        }
         Protocol::Grpc => &[Operation::Send, Transaction, Pop],
     }
 }

@@ -14,6 +14,8 @@ use mq_client::SecurityOptions;
 use super::servers::BenchmarkServer;
 
 pub(crate) const LOAD: LoadOptions = LoadOptions { connections: 4, in_flight: 64, size: 256 };
+/// Many services that each wait for their response. The broker cannot batch the requests of one read.
+const MANY_CONNECTIONS: LoadOptions = LoadOptions { connections: 256, in_flight: 1, ..LOAD };
 /// The messages of one pull or pop.
 pub(crate) const READ_BATCH: i32 = 32;
 
@@ -23,6 +25,7 @@ pub(crate) enum Operation {
     Send,
     BatchSend,
     Transaction,
+    TransactionOnManyConnections,
     /// Reads what `Send` has written.
     Pull,
     /// Reads what `Send` has written, and acknowledges it.
@@ -43,6 +46,7 @@ impl Operation {
             Self::Send => "send",
             Self::BatchSend => "message in batches of 64",
             Self::Transaction => "transaction",
+            Self::TransactionOnManyConnections => "transaction on 256 connections",
             Self::Pull => "pulled message",
             Self::Pop => "received and acknowledged message",
             Self::Latency => "send to receive at 1,000/s",
@@ -63,7 +67,7 @@ impl Operation {
         let target = server.target(match self {
             Self::Send | Self::Pull | Self::Pop => "bench-send",
             Self::BatchSend => "bench-batch",
-            Self::Transaction => "bench-txn",
+            Self::Transaction | Self::TransactionOnManyConnections => "bench-txn",
             Self::Latency => "bench-latency",
         })?;
         let scenario = self.scenario(target, run_length);
@@ -78,6 +82,9 @@ impl Operation {
             Self::Send => send(target, LOAD, 1, run_length),
             Self::BatchSend => send(target, LOAD, 64, run_length),
             Self::Transaction => Scenario::Txn(TxnOptions { target, load: LOAD, rollback: 0.0, run_length }),
+            Self::TransactionOnManyConnections => {
+                Scenario::Txn(TxnOptions { target, load: MANY_CONNECTIONS, rollback: 0.0, run_length })
+            }
             Self::Pull => Scenario::Pull(PullOptions { backlog: backlog(target, &run_length), batch: READ_BATCH }),
             // Deleting the groups would add to the CPU time that some callers measure.
             Self::Pop => Scenario::Pop(PopOptions {
