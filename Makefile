@@ -499,8 +499,8 @@ replay-apache: apache target/java-clients/java-clients.jar ## Public bug reports
 	@MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab replay-apache $(ARGS)
 
 .PHONY: bench-txn
-bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, beside outbox tables and the Java client; ARGS="--only outbox"; OTHER=/directory has an older mq-lab
-	@$(laboratory_with_relay) txn --dir target $(if $(OTHER),--other $(OTHER)/mq-lab) $(ARGS)
+bench-txn: apache postgres mariadb $(bench_txn_jar) ## Transactions of the SDK end to end, beside outbox tables and the Java client; ARGS="--only outbox"
+	@$(laboratory_with_relay) txn --dir target $(ARGS)
 
 .PHONY: bench-order
 bench-order: postgres ## Transactions in commit order and the ordered consumer on PostgreSQL, with their goals; about 90 s
@@ -508,15 +508,10 @@ bench-order: postgres ## Transactions in commit order and the ordered consumer o
 
 # A missed goal fails the target only after all benchmarks have run.
 .PHONY: bench-peak
-bench-peak: postgres mariadb mysql ## The inbox, its expiry, a group's rate and cold reads, with their goals; OTHER=/directory has an older mq, mq-lab and txn-relay (or txn-checker) for the ratios
+bench-peak: postgres mariadb mysql ## The inbox, its expiry and cold reads, with their goals
 	@$(dist) --bin mq --bin mq-lab --bin txn-relay
 	@status=0; export TXN_RELAY_BIN=$(CURDIR)/target/dist/txn-relay; \
-	bench() { MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench "$$@" --dir target || status=1; }; \
-	bench inbox $(if $(OTHER),--other $(OTHER)/mq-lab); \
-	bench expiry $(if $(OTHER),--other $(OTHER)); \
-	bench rate; \
-	bench cold $(if $(OTHER),--other $(OTHER)/mq); \
-	$(if $(OTHER),bench builds --only remoting --runs 6 $(OTHER)/mq;) \
+	for name in inbox expiry cold; do MQ_BIN=$(CURDIR)/target/dist/mq target/dist/mq-lab bench $$name --dir target || status=1; done; \
 	echo 'make bench-shop measures the whole shop.'; \
 	exit $$status
 

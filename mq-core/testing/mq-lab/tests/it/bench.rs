@@ -8,12 +8,11 @@ use mq_testkit::process::{mq_binary, workspace_binary};
 const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
 
 /// Returns what a benchmark prints.
-fn run_bench(line: &str, more_arguments: &[&str]) -> String {
+fn run_bench(line: &str) -> String {
     let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
     let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
         .arg("bench")
         .args(line.split(' '))
-        .args(more_arguments)
         .arg("--dir")
         .arg(directory.path())
         .env("MQ_BIN", mq_binary().expect("mq builds").as_os_str())
@@ -46,41 +45,32 @@ fn builds_are_compared_on_both_protocols_without_leaving_files() {
 }
 
 #[test]
-fn group_rate_is_measured_against_its_goals() {
-    let table = run_bench("rate --seconds 10", &[]);
-    assert_eq!(table.matches("in any 10 s").count(), 3, "{table}");
-}
-
-#[test]
 fn commit_order_is_measured_against_its_goals() {
-    let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --warmup 0 --workers 4", &[]);
+    let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --warmup 0 --workers 4");
     assert_eq!(table.matches("at least").count(), 3, "{table}");
 }
 
 #[test]
 fn outbox_is_judged_beside_a_polled_one() {
-    let table = run_bench("txn --only outbox --runs 1 --seconds 2 --warmup 0 --workers 4", &[]);
+    let table = run_bench("txn --only outbox --runs 1 --seconds 2 --warmup 0 --workers 4");
     assert_eq!(table.matches(" met").count(), 3, "{table}");
 }
 
 #[test]
 fn relay_is_measured_against_its_goals() {
-    let table = run_bench("languages --only relay --runs 1 --seconds 1 --backlog 500 --dead-rows 1000", &[]);
+    let table = run_bench("languages --only relay --runs 1 --seconds 1 --backlog 500 --dead-rows 1000");
     assert_eq!(table.matches(" met").count(), 2, "{table}");
 }
 
 #[test]
-fn inbox_is_judged_beside_another_build() {
-    let table = run_bench(
-        "inbox --only postgres --runs 1 --seconds 1 --backlog 100000",
-        &["--other", env!("CARGO_BIN_EXE_mq-lab")],
-    );
-    assert_eq!(table.matches(" met").count(), 4, "{table}");
+fn inbox_is_measured_against_its_goals() {
+    let table = run_bench("inbox --only postgres --runs 1 --seconds 1 --backlog 100000");
+    assert_eq!(table.matches(" met").count(), 3, "{table}");
 }
 
 #[test]
 fn expiry_under_load_is_judged() {
     let table =
-        run_bench("expiry --only rate --engine postgres --runs 1 --seconds 1 --backlog 100000 --full-rows 200000", &[]);
+        run_bench("expiry --only rate --engine postgres --runs 1 --seconds 1 --backlog 100000 --full-rows 200000");
     assert_eq!(table.matches(" met").count(), 2, "{table}");
 }

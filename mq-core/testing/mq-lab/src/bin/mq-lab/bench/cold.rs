@@ -1,14 +1,14 @@
 //! `cold`: reads a backlog that has left the page cache, alone and beside live transactions.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mq_bench::goals::{Goal, Measurement, print_and_check};
 use mq_bench::options::{BacklogOptions, LoadOptions, PullOptions, Scenario, TargetOptions, TxnOptions};
 use mq_bench::report::BenchmarkReport;
-use mq_bench::statistics::{SamplesByMetric, alternating_order};
+use mq_bench::statistics::SamplesByMetric;
 
 use super::scenarios::{self, LOAD, READ_BATCH, counted, timed};
 use super::servers::{BenchmarkServer as _, CheckbackServer};
@@ -27,10 +27,7 @@ const P99_WITH_READER: &str = "live transactions with the reader of 4 queues: p9
 
 #[derive(Args)]
 pub(crate) struct ColdBenchOptions {
-    /// The program `mq` of an older build, as the reference of the rates. Build it with the same profile.
-    #[arg(long, value_name = "PATH")]
-    other: Option<PathBuf>,
-    /// Runs of each build.
+    /// Runs of each case. The table has their medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     runs: u16,
     /// Messages of 1 KiB in the backlog.
@@ -41,32 +38,28 @@ pub(crate) struct ColdBenchOptions {
     dir: PathBuf,
 }
 
-pub(crate) fn compare(options: &ColdBenchOptions) -> Result<()> {
-    let mut brokers = vec![broker_with_backlog(options, None)?];
-    if let Some(other) = options.other.as_deref() {
-        brokers.push(broker_with_backlog(options, Some(other)).context("the other build")?);
+pub(crate) fn measure(options: &ColdBenchOptions) -> Result<()> {
+    let mut broker = broker_with_backlog(options)?;
+    let mut samples = SamplesByMetric::default();
+    for _ in 0..options.runs {
+        measure_once(&mut broker, &mut samples)?;
     }
-    let mut samples = [SamplesByMetric::default(), SamplesByMetric::default()];
-    for build in alternating_order(options.runs.into(), brokers.len()) {
-        measure(&mut brokers[build], &mut samples[build])?;
-    }
-    let [this, other] = &samples;
-    let beside_other = |name: &str| Measurement::paired(name, this.values(name), other.values(name));
+    let median = |name: &str| Measurement::new(name, samples.median(name));
     print_and_check(&[
-        beside_other(AMPLIFICATION).with_goal(Goal::AtMost(2.0)),
-        beside_other(FEW_RATE).with_goal(Goal::RatioAtLeast(2.5)),
-        beside_other(ALL_RATE).with_goal(Goal::RatioAtLeast(1.0)),
-        Measurement::paired(P99_WITH_READER, this.values(P99_WITH_READER), this.values(P99_ALONE))
+        median(AMPLIFICATION).with_goal(Goal::AtMost(2.0)),
+        median(FEW_RATE),
+        median(ALL_RATE),
+        Measurement::paired(P99_WITH_READER, samples.values(P99_WITH_READER), samples.values(P99_ALONE))
             .with_goal(Goal::RatioAtMost(1.5)),
     ])
 }
 
 /// Returns a stopped broker for which the whole log is cold.
-fn broker_with_backlog(options: &ColdBenchOptions, program: Option<&Path>) -> Result<CheckbackServer> {
+fn broker_with_backlog(options: &ColdBenchOptions) -> Result<CheckbackServer> {
     // An index that catches up would read the log, too.
     let settings =
         format!("defaultTopicQueueNums={QUEUES}\naccessMessageInMemoryMaxRatio=0\nmessageIndexEnable=false\n");
-    let mut broker = CheckbackServer::from_settings(&options.dir, &settings)?.with_program(program);
+    let mut broker = CheckbackServer::from_settings(&options.dir, &settings)?;
     broker.start()?;
     let target = TargetOptions { queues: QUEUES, ..broker.target(TOPIC)? };
     let load = LoadOptions { size: 1024, ..LOAD };
@@ -77,7 +70,7 @@ fn broker_with_backlog(options: &ColdBenchOptions, program: Option<&Path>) -> Re
     Ok(broker)
 }
 
-fn measure(broker: &mut CheckbackServer, samples: &mut SamplesByMetric) -> Result<()> {
+fn measure_once(broker: &mut CheckbackServer, samples: &mut SamplesByMetric) -> Result<()> {
     start_cold(broker)?;
     let before = disk_bytes(broker)?;
     let few = read_queues(broker.target(TOPIC)?, FEW_QUEUES)?;

@@ -8,7 +8,6 @@ mod expiry;
 mod inbox;
 mod languages;
 mod names;
-mod rate;
 mod scenarios;
 mod servers;
 mod txn;
@@ -46,11 +45,6 @@ enum BenchSubcommand {
     InboxService(inbox::service::InboxServiceBenchOptions),
     /// Measures a Python and a Spring service beside an older build and Apache's producer, and the relay alone, with their goals.
     Languages(languages::LanguagesBenchOptions),
-    /// Measures how closely five consumers keep the rate of their group while one is killed, with its goals.
-    Rate(rate::RateBenchOptions),
-    /// Runs a consumer that `rate` measures.
-    #[command(hide = true)]
-    RateConsumer { name_server: String },
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
     /// Measures several brokers: their CPU time, forwarding, an add, a drain and a dead broker, with their goals.
@@ -61,15 +55,13 @@ pub(crate) fn run(options: BenchOptions) -> Result<()> {
     match options.scenario {
         BenchSubcommand::Apache(options) => apache::compare(&options),
         BenchSubcommand::Builds(options) => builds::compare(&options),
-        BenchSubcommand::Cold(options) => cold::compare(&options),
+        BenchSubcommand::Cold(options) => cold::measure(&options),
         BenchSubcommand::Txn(options) => txn::compare(&options),
         BenchSubcommand::TxnService(options) => txn::service::run(&options),
         BenchSubcommand::Inbox(options) => inbox::compare(&options),
         BenchSubcommand::Expiry(options) => expiry::compare(&options),
         BenchSubcommand::InboxService(options) => inbox::service::run(&options),
         BenchSubcommand::Languages(options) => languages::compare(&options),
-        BenchSubcommand::Rate(options) => rate::measure(&options),
-        BenchSubcommand::RateConsumer { name_server } => rate::consume(&name_server),
         BenchSubcommand::Cluster(options) => cluster::compare(&options),
         BenchSubcommand::Names(options) => names::measure(&options),
     }

@@ -1,4 +1,4 @@
-//! The statements with which `expiry` prepares and inspects an inbox. All but `fill` also work on an older build's table.
+//! The statements with which `expiry` prepares and inspects an inbox.
 
 use anyhow::{Context, Result};
 use sqlx::{AssertSqlSafe, Connection, MySqlConnection, PgConnection};

@@ -16,17 +16,13 @@ use super::inbox::service::BACKLOG_TOPIC;
 use super::servers::directory;
 use super::txn::backlog::fill_topic;
 use super::txn::case::DatabaseEngine::{self, MariaDb, Postgres};
-use super::txn::deployment::{DeployedBroker, relay_program};
+use super::txn::deployment::DeployedBroker;
 
 /// The default retention of an inbox.
 const RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 
 #[derive(Args)]
 pub(crate) struct ExpiryBenchOptions {
-    /// The directory with `mq-lab`, and `txn-relay` or `txn-checker`, of an older build. It is the reference for a row's bytes and
-    /// CPU time.
-    #[arg(long, value_name = "DIRECTORY")]
-    other: Option<PathBuf>,
     /// Measures only this part.
     #[arg(long, value_name = "PART")]
     only: Option<ExpiryPart>,
@@ -66,21 +62,17 @@ enum ExpiryPart {
 #[tokio::main]
 pub(crate) async fn compare(options: &ExpiryBenchOptions) -> Result<()> {
     ensure!(matches!(options.engine, None | Some(Postgres | MariaDb)), "--engine must be postgres or mariadb");
-    if let Some(other) = &options.other {
-        ensure!(other.join("mq-lab").is_file(), "{} has no mq-lab", other.display());
-        relay_program(other)?;
-    }
     let engines = options.engine.map_or(vec![Postgres, MariaDb], |only| vec![only]);
     let directory = directory(&options.dir)?;
     let broker = Box::pin(DeployedBroker::checkback(directory.path())).await?;
     Box::pin(fill_topic(&broker.name_servers, BACKLOG_TOPIC, options.backlog, None)).await?;
     let bench = ExpiryBench { options, name_servers: &broker.name_servers, directory: directory.path() };
     let mut measurements = Vec::new();
-    if options.only != Some(ExpiryPart::Rate) {
-        measurements.extend(Box::pin(row_cost::measure(&bench, &engines)).await?);
-    }
-    if matches!(options.only, None | Some(ExpiryPart::Rate)) {
-        for engine in engines {
+    for engine in engines {
+        if options.only != Some(ExpiryPart::Rate) {
+            measurements.extend(Box::pin(row_cost::measure(&bench, engine)).await?);
+        }
+        if matches!(options.only, None | Some(ExpiryPart::Rate)) {
             measurements.extend(Box::pin(rate::measure(&bench, engine)).await?);
         }
     }
@@ -95,12 +87,12 @@ struct ExpiryBench<'a> {
 
 impl ExpiryBench<'_> {
     /// Returns the command of a consumer that continues the backlog after its group has handled `handled` messages.
-    fn consumer(&self, program: &Path, inbox: &InboxDatabase, handled: i64, seconds: f64) -> Command {
+    fn consumer(&self, inbox: &InboxDatabase, handled: i64, seconds: f64) -> Result<Command> {
         let backlog = self.options.backlog.saturating_sub(handled as usize);
-        let mut command = Command::new(program);
+        let mut command = Command::new(std::env::current_exe()?);
         command.args(["bench", "inbox-service", "--batch", "--metric", "drain-rate", "--database", &inbox.url]);
         command.args(["--name-servers", self.name_servers, "--group", &inbox.group]);
         command.args(["--seconds", &seconds.to_string(), "--backlog", &backlog.to_string()]);
-        command
+        Ok(command)
     }
 }

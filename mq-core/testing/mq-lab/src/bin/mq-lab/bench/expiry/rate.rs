@@ -17,11 +17,10 @@ pub(super) async fn measure(bench: &ExpiryBench<'_>, engine: DatabaseEngine) -> 
     let options = bench.options;
     let label = engine.label();
     let rows = options.full_rows;
-    let program = std::env::current_exe()?;
     let server = Box::pin(DeployedDatabase::start(engine, bench.directory)).await?;
     let mut full = InboxDatabase::create(&server).await?;
     // A short run creates the tables, and rows with the subscription's id.
-    run_and_read_metric(&mut bench.consumer(&program, &full, 0, 0.0)).await?;
+    run_and_read_metric(&mut bench.consumer(&full, 0, 0.0)?).await?;
     let handled_before = full.count_effects().await?;
     let start_ms = full.fill(rows).await?;
     let step_ms = RETENTION_MS / rows * DUE_ROWS_PER_100_MESSAGES / 100;
@@ -30,7 +29,7 @@ pub(super) async fn measure(bench: &ExpiryBench<'_>, engine: DatabaseEngine) -> 
     for turn in alternating_order(options.runs, rates.len()) {
         let mut consumer = if turn == 0 {
             let handled = full.count_effects().await?;
-            let mut consumer = bench.consumer(&program, &full, handled_before + handled, options.seconds);
+            let mut consumer = bench.consumer(&full, handled_before + handled, options.seconds)?;
             consumer.args(["--expiry-start-ms", &(start_ms + handled * step_ms).to_string()]);
             consumer.args(["--expiry-step-ms", &step_ms.to_string()]);
             consumer
@@ -39,7 +38,7 @@ pub(super) async fn measure(bench: &ExpiryBench<'_>, engine: DatabaseEngine) -> 
             if engine == DatabaseEngine::MariaDb {
                 full.reclaim().await?;
             }
-            bench.consumer(&program, &InboxDatabase::create(&server).await?, 0, options.seconds)
+            bench.consumer(&InboxDatabase::create(&server).await?, 0, options.seconds)?
         };
         let rate = run_and_read_metric(&mut consumer).await?;
         eprintln!("{label}, {} inbox: {rate:.0}/s", ["full", "empty"][turn]);

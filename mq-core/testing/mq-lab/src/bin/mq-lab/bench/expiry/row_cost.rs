@@ -1,12 +1,9 @@
-//! Measures the bytes of the rows that a build's consumer writes, and the database's CPU time while its relay deletes them.
-//! Each build has its own server, so that the relays can wait for their delete delays at the same time.
+//! Measures the bytes of the rows that a consumer writes, and the database's CPU time while the relay deletes them.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use futures_util::future::try_join_all;
-use mq_bench::goals::{Goal, Measurement};
+use mq_bench::goals::Measurement;
 use mq_bench::usage::cpu_with_children;
 use mq_testkit::relay::RelayProcess;
 use tokio::time::{Instant, sleep};
@@ -15,84 +12,53 @@ use super::database::InboxDatabase;
 use super::{ExpiryBench, ExpiryPart};
 use crate::bench::inbox::run_and_read_metric;
 use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::{DeployedDatabase, relay_program};
+use crate::bench::txn::deployment::DeployedDatabase;
 
 /// The consumer runs for this long, as often as the rows need.
 const WRITE_SECONDS: f64 = 3.0;
-/// The relays start this far apart, so that their deletions seldom compete for the cores.
-const START_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_POLLS: usize = 600;
 /// Between these polls, the relay has raised the horizon and waits for its delete delay of a minute.
 const IDLE_POLLS: [usize; 2] = [20, 50];
 
-pub(super) async fn measure(bench: &ExpiryBench<'_>, engines: &[DatabaseEngine]) -> Result<Vec<Measurement>> {
-    let builds: Vec<Option<&Path>> = [None].into_iter().chain(bench.options.other.as_deref().map(Some)).collect();
-    let mut contenders = Vec::new();
-    for engine in engines {
-        for other in &builds {
-            contenders.push(Box::pin(Contender::write_rows(bench, *engine, *other)).await?);
-        }
-    }
-    let mut measurements = Vec::new();
-    let mut report = |metric: &str, values: Vec<f64>, ratio: f64| {
-        for (engine, values) in engines.iter().zip(values.chunks(builds.len())) {
-            let name = format!("{}: {metric}", engine.label());
-            measurements
-                .push(Measurement::paired(name, &values[..1], &values[1..]).with_goal(Goal::RatioAtMost(ratio)));
-        }
-    };
-    report("bytes of an inbox row with its indexes", contenders.iter().map(|it| it.row_bytes).collect(), 0.5);
+pub(super) async fn measure(bench: &ExpiryBench<'_>, engine: DatabaseEngine) -> Result<Vec<Measurement>> {
+    let label = engine.label();
+    let mut filled = Box::pin(FilledInbox::write_rows(bench, engine)).await?;
+    let row_bytes = filled.inbox.bytes().await? as f64 / filled.inbox.count_rows().await? as f64;
+    let mut measurements =
+        vec![Measurement::new(format!("{label}: bytes of an inbox row with its indexes"), row_bytes)];
     if bench.options.only != Some(ExpiryPart::Bytes) {
-        let mut cleanups = Vec::new();
-        for (turn, contender) in contenders.iter_mut().enumerate() {
-            let due = contender.inbox.expire_rows().await?;
-            cleanups.push(async move {
-                sleep(START_INTERVAL * turn as u32).await;
-                contender.delete_rows(due).await
-            });
-        }
-        report("database CPU for deleting an inbox row, µs", try_join_all(cleanups).await?, 0.15);
+        let due = filled.inbox.expire_rows().await?;
+        let micros = filled.delete_rows(due).await?;
+        measurements.push(Measurement::new(format!("{label}: database CPU for deleting an inbox row, µs"), micros));
     }
     Ok(measurements)
 }
 
-/// The inbox of one build on one engine.
-struct Contender {
-    label: String,
-    row_bytes: f64,
+/// An inbox on a server of its own, with a relay that has not started yet.
+struct FilledInbox {
     relay: RelayProcess,
     inbox: InboxDatabase,
     server: DeployedDatabase,
 }
 
-impl Contender {
-    /// `other` is the directory of the build, unless it is this one.
-    async fn write_rows(bench: &ExpiryBench<'_>, engine: DatabaseEngine, other: Option<&Path>) -> Result<Self> {
+impl FilledInbox {
+    async fn write_rows(bench: &ExpiryBench<'_>, engine: DatabaseEngine) -> Result<Self> {
         let server = Box::pin(DeployedDatabase::start(engine, bench.directory)).await?;
         let mut inbox = InboxDatabase::create(&server).await?;
         let arguments = ["--database", inbox.url.as_str(), "--nameserver", bench.name_servers];
-        let (build, program, relay) = match other {
-            Some(other) => {
-                let relay = RelayProcess::from_program(&relay_program(other)?, bench.directory, &arguments)?;
-                ("the other build", other.join("mq-lab"), relay)
-            }
-            None => ("this build", std::env::current_exe()?, RelayProcess::new(bench.directory, &arguments)?),
-        };
+        let relay = RelayProcess::new(bench.directory, &arguments)?;
         let mut rows = 0;
         while rows < bench.options.rows {
-            run_and_read_metric(&mut bench.consumer(&program, &inbox, rows, WRITE_SECONDS)).await?;
+            run_and_read_metric(&mut bench.consumer(&inbox, rows, WRITE_SECONDS)?).await?;
             rows = inbox.count_rows().await?;
         }
-        let row_bytes = inbox.bytes().await? as f64 / rows as f64;
-        let label = format!("{}, {build}", engine.label());
-        eprintln!("{label}: {rows} rows of {row_bytes:.1} bytes");
-        Ok(Self { label, row_bytes, relay, inbox, server })
+        Ok(Self { relay, inbox, server })
     }
 
     /// Returns the server's microseconds of CPU for each row, from the relay's start until the rows' space is free.
     async fn delete_rows(&mut self, due: i64) -> Result<f64> {
-        let label = &self.label;
+        let label = self.server.engine.label();
         let rows_before = self.inbox.count_rows().await?;
         let deletions_before = self.inbox.deletions().await?;
         let pid = self.server.process_id()?;

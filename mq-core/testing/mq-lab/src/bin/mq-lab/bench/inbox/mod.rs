@@ -21,9 +21,6 @@ use super::txn::measurement::argument_value;
 
 #[derive(Args)]
 pub(crate) struct InboxBenchOptions {
-    /// The program `mq-lab` of an older build with the same profile. Its `on` handler is the reference [default: this build's].
-    #[arg(long, value_name = "PROGRAM")]
-    other: Option<PathBuf>,
     /// Measures only this database [default: PostgreSQL, MySQL and SQLite].
     #[arg(long, value_name = "DATABASE")]
     only: Option<DatabaseEngine>,
@@ -43,9 +40,6 @@ pub(crate) struct InboxBenchOptions {
 
 #[tokio::main]
 pub(crate) async fn compare(options: &InboxBenchOptions) -> Result<()> {
-    if let Some(other) = &options.other {
-        ensure!(other.is_file(), "{} is not a file", other.display());
-    }
     let directory = directory(&options.dir)?;
     let broker = Box::pin(DeployedBroker::checkback(directory.path())).await?;
     Box::pin(fill_topic(&broker.name_servers, BACKLOG_TOPIC, options.backlog, None)).await?;
@@ -65,8 +59,6 @@ pub(crate) async fn compare(options: &InboxBenchOptions) -> Result<()> {
 struct Contender {
     label: &'static str,
     arguments: &'static [&'static str],
-    /// It runs in the older build, if there is one.
-    prefers_other: bool,
 }
 
 /// A metric of a contender, its reference, and its goal.
@@ -74,19 +66,18 @@ type InboxRow = (InboxMetric, Contender, Option<Contender>, Option<Goal>);
 
 fn rows(engine: DatabaseEngine) -> Vec<InboxRow> {
     use InboxMetric::{Commits, DrainRate, Latency};
-    let contender = |label, arguments| Contender { label, arguments, prefers_other: false };
-    let older = |contender| Some(Contender { prefers_other: true, ..contender });
+    let contender = |label, arguments| Contender { label, arguments };
     let single = contender("`on`", &[]);
     let batch = contender("`on_batch`", &["--batch"]);
     let publishing_single = contender("`on` that publishes", &["--publish"]);
     let publishing_batch = contender("`on_batch` that publishes", &["--batch", "--publish"]);
-    let mut rows = vec![(DrainRate, batch, older(single), None)];
+    let mut rows = vec![(DrainRate, batch, Some(single), None)];
     if engine == Postgres {
         rows.extend([
             (DrainRate, contender("`on` of sea-orm", &["--sea-orm"]), Some(single), Some(Goal::RatioAtLeast(0.95))),
-            (DrainRate, publishing_batch, older(publishing_single), Some(Goal::RatioAtLeast(8.0))),
+            (DrainRate, publishing_batch, Some(publishing_single), Some(Goal::RatioAtLeast(8.0))),
             (Commits, batch, None, Some(Goal::AtMost(0.15))),
-            (Latency, batch, older(single), Some(Goal::RatioAtMost(1.0))),
+            (Latency, batch, Some(single), None),
         ]);
     }
     rows
@@ -100,16 +91,10 @@ struct InboxBench<'a> {
 }
 
 impl InboxBench<'_> {
-    async fn measure(&self, (metric, contender, reference, mut goal): InboxRow) -> Result<Measurement> {
+    async fn measure(&self, (metric, contender, reference, goal): InboxRow) -> Result<Measurement> {
         let mut name = format!("{}, {}; {}", self.database.engine.label(), metric.label(), contender.label);
         if let Some(reference) = reference {
             name += &format!(" beside {}", reference.label);
-            if reference.prefers_other && self.options.other.is_some() {
-                name += " of the other build";
-            } else if matches!(metric, InboxMetric::Latency) {
-                // Within one build the two are equal, and noise would decide.
-                goal = None;
-            }
         }
         let contenders = Vec::from_iter([contender].into_iter().chain(reference));
         let mut samples = [Vec::new(), Vec::new()];
@@ -125,10 +110,7 @@ impl InboxBench<'_> {
     async fn run_service(&self, contender: &Contender, metric: InboxMetric) -> Result<f64> {
         let name = format!("inbox_{:016x}", rand::random::<u64>());
         let url = Box::pin(self.database.create_empty(&name)).await?;
-        let mut command = match &self.options.other {
-            Some(other) if contender.prefers_other => Command::new(other),
-            _ => Command::new(std::env::current_exe()?),
-        };
+        let mut command = Command::new(std::env::current_exe()?);
         command.args(["bench", "inbox-service"]).args(contender.arguments);
         command.args(["--metric", &argument_value(&metric), "--database", &url]);
         command.args(["--name-servers", self.name_servers, "--group", &name]);

@@ -1,4 +1,4 @@
-//! What a run of `txn` varies: the database, the workload, the way to publish, and the service.
+//! What a run of `txn` varies: the database, the workload and the way to publish.
 //! The benchmark and the measured service share these names.
 
 use clap::ValueEnum;
@@ -12,21 +12,6 @@ pub(super) struct TxnCase {
     pub(super) database: DatabaseEngine,
     pub(super) workload: Workload,
     pub(super) mode: PublishMode,
-    pub(super) service: ServiceVariant,
-}
-
-impl TxnCase {
-    pub(super) fn new(database: DatabaseEngine, workload: Workload, mode: PublishMode) -> Self {
-        Self { database, workload, mode, service: ServiceVariant::ThisBuild }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ServiceVariant {
-    ThisBuild,
-    OtherBuild,
-    /// This build, with a pool that does not ping a connection before each use.
-    NoPing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]

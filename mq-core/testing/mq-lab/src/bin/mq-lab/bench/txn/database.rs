@@ -33,10 +33,7 @@ pub(crate) trait OrderDatabase: Database {
     /// A transaction of sqlx.
     type OwnTransaction: DerefMut<Target = <Self as Database>::Connection> + Send;
 
-    async fn open(url: &str, connections: u32) -> Result<Self> {
-        Self::open_with(url, connections, true).await
-    }
-    async fn open_with(url: &str, connections: u32, test_before_acquire: bool) -> Result<Self>;
+    async fn open(url: &str, connections: u32) -> Result<Self>;
     fn begin_own(&self) -> SqlFuture<'_, Self::OwnTransaction>;
     fn commit_own(tx: Self::OwnTransaction) -> SqlFuture<'static>;
     fn run_statement<'c>(tx: &'c mut Self::Connection, sql: &'static str) -> SqlFuture<'c>;
@@ -64,9 +61,9 @@ macro_rules! order_database {
         impl OrderDatabase for Pool<$driver> {
             type OwnTransaction = sqlx::Transaction<'static, $driver>;
 
-            async fn open_with(url: &str, connections: u32, test_before_acquire: bool) -> Result<Self> {
-                let pool = PoolOptions::<$driver>::new().max_connections(connections);
-                let pool = pool.test_before_acquire(test_before_acquire).connect_with($options(url)?).await?;
+            async fn open(url: &str, connections: u32) -> Result<Self> {
+                let pool =
+                    PoolOptions::<$driver>::new().max_connections(connections).connect_with($options(url)?).await?;
                 sqlx::raw_sql(TABLES).execute(&pool).await?;
                 Ok(pool)
             }

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::TxnBenchOptions;
-use super::case::{DatabaseEngine, PublishMode, ServiceVariant, TxnCase, Workload};
+use super::case::{DatabaseEngine, PublishMode, TxnCase, Workload};
 use super::deployment::{DeployedBroker, DeployedDatabase};
 use super::pacer::CommittedOrder;
 use crate::bench::servers::directory;
@@ -64,7 +64,7 @@ pub(super) async fn measure_all(cases: &BTreeSet<TxnCase>, options: &TxnBenchOpt
             for turn in alternating_order(options.runs, contenders.len()) {
                 let case = contenders[turn];
                 let run = deployment.measure(case, options).await.with_context(|| format!("{case:?}"))?;
-                eprintln!("{engine:?}, {:?}, {:?}, {:?}: {run}", case.workload, case.mode, case.service);
+                eprintln!("{engine:?}, {:?}, {:?}: {run}", case.workload, case.mode);
                 runs.entry(case).or_default().push(run);
             }
         }
@@ -76,8 +76,6 @@ struct TxnBenchDeployment {
     checkback: DeployedBroker,
     apache: Option<DeployedBroker>,
     database: DeployedDatabase,
-    /// The other build has its own database, because its tables may differ.
-    other_build_url: String,
     directory: TempDir,
     last_first_id: u64,
 }
@@ -86,10 +84,9 @@ impl TxnBenchDeployment {
     async fn start(engine: DatabaseEngine, needs_apache: bool, parent: &Path) -> Result<Self> {
         let directory = directory(parent)?;
         let database = DeployedDatabase::start(engine, directory.path()).await?;
-        let other_build_url = Box::pin(database.create_empty("other_build")).await?;
         let checkback = DeployedBroker::checkback(directory.path()).await?;
         let apache = if needs_apache { Some(DeployedBroker::apache(directory.path(), "").await?) } else { None };
-        Ok(Self { checkback, apache, database, other_build_url, directory, last_first_id: 0 })
+        Ok(Self { checkback, apache, database, directory, last_first_id: 0 })
     }
 
     async fn measure(&mut self, case: TxnCase, options: &TxnBenchOptions) -> Result<TxnRunStats> {
@@ -139,14 +136,10 @@ impl TxnBenchDeployment {
             Workload::FixedRate | Workload::SlowStatements => (options.rate, options.warmup),
             Workload::FullLoad | Workload::ManyAccounts | Workload::HotAccount => (0, options.full_load_warmup()),
         };
-        let (program, url) = match &options.other {
-            Some(other) if case.service == ServiceVariant::OtherBuild => (other.clone(), &self.other_build_url),
-            _ => (std::env::current_exe()?, &self.database.url),
-        };
         let arguments = [
             ("mode", argument_value(&case.mode)),
             ("workload", argument_value(&case.workload)),
-            ("database", url.clone()),
+            ("database", self.database.url.clone()),
             ("name-servers", broker.name_servers.clone()),
             ("first-id", self.last_first_id.to_string()),
             ("workers", options.workers.to_string()),
@@ -154,11 +147,8 @@ impl TxnBenchDeployment {
             ("warmup", warmup.to_string()),
             ("seconds", options.seconds.to_string()),
         ];
-        let mut command = service_program(case.mode, &program, self.directory.path())?;
+        let mut command = service_program(case.mode, self.directory.path())?;
         command.args(arguments.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]));
-        if case.service == ServiceVariant::NoPing {
-            command.arg("--no-ping");
-        }
         Ok(command)
     }
 }
@@ -167,7 +157,7 @@ pub(crate) fn argument_value(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("no variant is skipped").get_name().to_owned()
 }
 
-fn service_program(mode: PublishMode, laboratory: &Path, directory: &Path) -> Result<Command> {
+fn service_program(mode: PublishMode, directory: &Path) -> Result<Command> {
     if mode == PublishMode::Java {
         let jar = workspace().join("target/bench-txn/bench-txn.jar");
         ensure!(jar.exists(), "{} is not there: `make bench-txn` builds it", jar.display());
@@ -175,7 +165,7 @@ fn service_program(mode: PublishMode, laboratory: &Path, directory: &Path) -> Re
         command.arg("-jar").arg(jar);
         return Ok(command);
     }
-    let mut command = Command::new(laboratory);
+    let mut command = Command::new(std::env::current_exe()?);
     command.args(["bench", "txn-service"]);
     Ok(command)
 }

@@ -1,5 +1,5 @@
-//! `txn`: a service's transactions with their messages, end to end. Each row of a table compares two ways to publish, or
-//! two builds, on the same database server, and only the cases that the rows need are run.
+//! `txn`: a service's transactions with their messages, end to end. Each row of a table compares two ways to publish on
+//! the same database server, and only the cases that the rows need are run.
 
 pub(super) mod backlog;
 pub(super) mod case;
@@ -13,11 +13,10 @@ mod table;
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::{Args, ValueEnum};
 use mq_bench::goals::print_and_check;
 
-use self::case::ServiceVariant;
 use self::table::{ComparisonRow, TxnTable};
 
 pub(super) const TOPIC: &str = "ORDER_PAID";
@@ -26,9 +25,6 @@ const MIN_FULL_LOAD_WARMUP_SECONDS: f64 = 1.5;
 
 #[derive(Args)]
 pub(crate) struct TxnBenchOptions {
-    /// The program `mq-lab` of an older build with the same profile. Its service is the reference of the table `builds`.
-    #[arg(long, value_name = "PROGRAM")]
-    other: Option<PathBuf>,
     /// Measures only this table.
     #[arg(long, value_name = "TABLE")]
     only: Option<TxnTable>,
@@ -65,13 +61,9 @@ impl TxnBenchOptions {
 
 #[tokio::main]
 pub(crate) async fn compare(options: &TxnBenchOptions) -> Result<()> {
-    if let Some(other) = &options.other {
-        ensure!(other.is_file(), "{} is not a file", other.display());
-    }
     let tables = TxnTable::value_variants().iter().filter(|table| options.includes(**table));
     let rows: Vec<_> = tables.flat_map(|table| table.rows()).collect();
-    let cases = rows.iter().flat_map(ComparisonRow::cases);
-    let cases = cases.filter(|case| options.other.is_some() || case.service != ServiceVariant::OtherBuild).collect();
+    let cases = rows.iter().flat_map(ComparisonRow::cases).collect();
     let runs = measurement::measure_all(&cases, options).await?;
     let mut measurements: Vec<_> = rows.iter().map(|row| row.measurement(&runs, options)).collect();
     if options.includes(TxnTable::CommitOrder) {

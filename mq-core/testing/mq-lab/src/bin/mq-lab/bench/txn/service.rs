@@ -49,9 +49,6 @@ pub(crate) struct TxnServiceBenchOptions {
     warmup: f64,
     #[arg(long)]
     seconds: f64,
-    /// Turns the pool's `test_before_acquire` off.
-    #[arg(long)]
-    no_ping: bool,
 }
 
 #[tokio::main]
@@ -117,7 +114,7 @@ enum Publisher<D: OrderDatabase> {
 impl<D: OrderDatabase> OrderService<D> {
     async fn start(options: &TxnServiceBenchOptions) -> Result<Arc<Self>> {
         let TxnServiceBenchOptions { mode, workload, workers, .. } = *options;
-        let database = D::open_with(&options.database, workers, !options.no_ping).await?;
+        let database = D::open(&options.database, workers).await?;
         let sdk = TxnProducer::builder(&options.name_servers).group("bench-shop").topics([TOPIC]);
         let sdk = sdk.database(database.clone());
         let publisher = match mode {

@@ -11,7 +11,7 @@ use super::case::PublishMode::{
     SdkOutbox, SeaOrm, WokenOutbox,
 };
 use super::case::Workload::{self, FixedRate, FullLoad, HotAccount, ManyAccounts, SlowStatements};
-use super::case::{ACCOUNTS, ServiceVariant, TxnCase};
+use super::case::{ACCOUNTS, TxnCase};
 use super::measurement::{RunsByCase, TxnRunStats};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -26,8 +26,6 @@ pub(super) enum TxnTable {
     Alternatives,
     /// Transactions in commit order beside unordered ones, and the ordered consumer, with their goals.
     CommitOrder,
-    /// Transactions a second on PostgreSQL and MariaDB beside the service of --other, with their goals.
-    Builds,
 }
 
 impl TxnTable {
@@ -38,7 +36,6 @@ impl TxnTable {
             Self::Outbox => outbox(),
             Self::Alternatives => alternatives(),
             Self::CommitOrder => commit_order(),
-            Self::Builds => builds(),
         }
     }
 }
@@ -62,9 +59,9 @@ fn throughput() -> Vec<ComparisonRow> {
         (FullLoad, SeaOrm, BeginWith, 0.95),
     ];
     Vec::from(rows.map(|(workload, mode, reference, ratio)| ComparisonRow {
-        case: TxnCase::new(Postgres, workload, mode),
+        case: TxnCase { database: Postgres, workload, mode },
         metric: THROUGHPUT,
-        reference: Reference::Mode(reference),
+        reference,
         goal: Some(Goal::RatioAtLeast(ratio)),
     }))
 }
@@ -81,9 +78,9 @@ fn half_messages() -> Vec<ComparisonRow> {
         (Sqlite, FixedRate, DELIVERY_P50, WokenOutbox),
     ];
     Vec::from(rows.map(|(database, workload, metric, reference)| ComparisonRow {
-        case: TxnCase::new(database, workload, BeginWith),
+        case: TxnCase { database, workload, mode: BeginWith },
         metric,
-        reference: Reference::Mode(reference),
+        reference,
         goal: None,
     }))
 }
@@ -106,19 +103,19 @@ fn outbox() -> Vec<ComparisonRow> {
         (FixedRate, RelayProgram, DELIVERY_P50, Some(Goal::RatioAtMost(0.25))),
     ];
     Vec::from(rows.map(|(workload, mode, metric, goal)| ComparisonRow {
-        case: TxnCase::new(Postgres, workload, mode),
+        case: TxnCase { database: Postgres, workload, mode },
         metric,
-        reference: Reference::Mode(PolledOutbox),
+        reference: PolledOutbox,
         goal,
     }))
 }
 
 fn alternatives() -> Vec<ComparisonRow> {
     let rows_of = |database: DatabaseEngine, workload: Workload, reference: PublishMode| {
-        let case = TxnCase::new(database, workload, BeginWith);
+        let case = TxnCase { database, workload, mode: BeginWith };
         let throughput = (workload == FullLoad && reference == Java).then_some(THROUGHPUT);
         let metrics = throughput.into_iter().chain([DELIVERY_P50, DELIVERY_P99, SERVICE_CPU, BROKER_CPU]);
-        metrics.map(move |metric| ComparisonRow::new(case, metric, reference))
+        metrics.map(move |metric| ComparisonRow { case, metric, reference, goal: None })
     };
     let mut rows = Vec::new();
     for (database, reference) in [(Postgres, PolledOutbox), (Sqlite, PolledOutbox), (Postgres, Java)] {
@@ -131,34 +128,11 @@ fn alternatives() -> Vec<ComparisonRow> {
 
 fn commit_order() -> Vec<ComparisonRow> {
     Vec::from([(ManyAccounts, 0.8), (HotAccount, 0.85)].map(|(workload, ratio)| ComparisonRow {
-        case: TxnCase::new(Postgres, workload, InCommitOrder),
+        case: TxnCase { database: Postgres, workload, mode: InCommitOrder },
         metric: THROUGHPUT,
-        reference: Reference::Mode(BeginThenPublish),
+        reference: BeginThenPublish,
         goal: Some(Goal::RatioAtLeast(ratio)),
     }))
-}
-
-fn builds() -> Vec<ComparisonRow> {
-    let goal = Some(Goal::RatioAtLeast(0.9));
-    let mut rows = Vec::new();
-    for database in [Postgres, MariaDb] {
-        for (mode, service, goal) in [
-            (BeginWith, ServiceVariant::ThisBuild, goal),
-            (BeginThenPublish, ServiceVariant::ThisBuild, goal),
-            (BeginWith, ServiceVariant::NoPing, None),
-        ] {
-            let case = TxnCase { database, workload: FullLoad, mode, service };
-            rows.push(ComparisonRow { case, metric: THROUGHPUT, reference: Reference::OtherBuild, goal });
-        }
-    }
-    rows
-}
-
-/// How the reference differs from the measured case.
-#[derive(Clone, Copy)]
-enum Reference {
-    Mode(PublishMode),
-    OtherBuild,
 }
 
 /// One metric of a case, beside that of a reference with the same database and workload.
@@ -166,21 +140,14 @@ enum Reference {
 pub(super) struct ComparisonRow {
     case: TxnCase,
     metric: Metric,
-    reference: Reference,
+    reference: PublishMode,
     goal: Option<Goal>,
 }
 
 impl ComparisonRow {
-    fn new(case: TxnCase, metric: Metric, reference: PublishMode) -> Self {
-        Self { case, metric, reference: Reference::Mode(reference), goal: None }
-    }
-
     /// Returns the measured case and its reference.
     pub(super) fn cases(&self) -> [TxnCase; 2] {
-        match self.reference {
-            Reference::Mode(mode) => [self.case, TxnCase { mode, ..self.case }],
-            Reference::OtherBuild => [self.case, TxnCase { service: ServiceVariant::OtherBuild, ..self.case }],
-        }
+        [self.case, TxnCase { mode: self.reference, ..self.case }]
     }
 
     pub(super) fn measurement(&self, runs: &RunsByCase, options: &TxnBenchOptions) -> Measurement {
@@ -194,13 +161,7 @@ impl ComparisonRow {
             ManyAccounts => format!("{} at once on {ACCOUNTS} keys", options.workers),
             HotAccount => format!("{} at once on one key", options.workers),
         };
-        let label = |case: TxnCase| match case.service {
-            ServiceVariant::ThisBuild => case.mode.label().to_owned(),
-            ServiceVariant::OtherBuild => "the other build".to_owned(),
-            ServiceVariant::NoPing => format!("{} with `test_before_acquire(false)`", case.mode.label()),
-        };
-        let labels: Vec<_> = self.cases().into_iter().filter(|case| runs.contains_key(case)).map(label).collect();
-        let modes = labels.join(" beside ");
+        let modes = format!("{} beside {}", self.case.mode.label(), self.reference.label());
         let name = format!("{}, {load}: {metric}; {modes}", self.case.database.label());
         Measurement::paired(name, &measured, &reference).with_goal(self.goal)
     }
