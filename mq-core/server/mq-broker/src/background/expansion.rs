@@ -51,7 +51,7 @@ enum MetadataCopyError {
 struct MetadataCopyScope {
     is_new_broker: bool,
     new_topics: HashSet<String>,
-    /// For these topics, only the groups without any offset here are copied.
+    /// In these topics, a group that already has an offset here gets no further ones.
     existing_topics: HashSet<String>,
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn copy_groups_once(broker: &Arc<Broker>) {
     }
 }
 
-/// Gives an offset to each group that has read a topic only at other masters. Fails unless every broker responds.
+/// Creates each group that reads a topic at another master, and gives it an offset. Fails unless every broker responds.
 pub(crate) async fn copy_missing_readers(broker: &Arc<Broker>) -> Result<(), String> {
     let config = &broker.settings.config;
     let existing_topics = user_topics(config, &broker.metadata.topics);
@@ -231,10 +231,11 @@ async fn fetch<T: DeserializeOwned>(client: &mut RpcClient, code: i32) -> Result
 
 async fn copy_from(broker: &Arc<Broker>, master: &str, scope: &MetadataCopyScope) -> Result<(), MetadataCopyError> {
     let mut client = rpc::connect(&broker.settings.config.security.connector(), master).await?;
+    // The tables may change between the requests. The offsets come first, so that the other two have their groups.
     let tables = PeerMetadataTables {
+        offsets: fetch(&mut client, request::GET_ALL_CONSUMER_OFFSET).await?,
         groups: fetch(&mut client, request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG).await?,
         modes: fetch(&mut client, request::GET_ALL_MESSAGE_REQUEST_MODE).await?,
-        offsets: fetch(&mut client, request::GET_ALL_CONSUMER_OFFSET).await?,
     };
     let scope = scope.clone();
     broker.run_blocking(move |broker| apply(broker, &scope, tables)).await
@@ -250,10 +251,7 @@ fn apply(broker: &Broker, scope: &MetadataCopyScope, tables: PeerMetadataTables)
     let consumed: BTreeSet<(&str, &str)> = offsets
         .offsets()
         .map(|(group, topic, ..)| (group, topic))
-        .filter(|(group, topic)| {
-            scope.new_topics.contains(*topic)
-                || (scope.existing_topics.contains(*topic) && metadata.offsets.queue_offsets(group, topic).is_empty())
-        })
+        .filter(|(_, topic)| scope.new_topics.contains(*topic) || scope.existing_topics.contains(*topic))
         .collect();
     let covers = |topic: &str| scope.is_new_broker || scope.new_topics.contains(topic);
     if !scope.is_new_broker {
@@ -266,7 +264,9 @@ fn apply(broker: &Broker, scope: &MetadataCopyScope, tables: PeerMetadataTables)
     metadata.groups.inherit(groups, clock.now()).map_err(table_error)?;
     metadata.request_modes.inherit(modes, covers).map_err(table_error)?;
     for (group, topic) in consumed {
-        metadata.begin_added_queues(log, group, topic, 0);
+        if scope.new_topics.contains(topic) || metadata.offsets.queue_offsets(group, topic).is_empty() {
+            metadata.begin_added_queues(log, group, topic, 0);
+        }
     }
     Ok(())
 }

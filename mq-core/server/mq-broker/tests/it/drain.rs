@@ -132,7 +132,7 @@ impl TestMaster {
         call_ok(&mut self.client, change(&DrainCommand::Start(options))).await;
         self.wait_for(DrainReport::is_drained).await;
         call_ok(&mut self.client, drain_to(successor)).await;
-        let remark = self.client.call(change(&DrainCommand::Remove)).await.remark.unwrap_or_default();
+        let remark = self.client.call(change(&DrainCommand::Remove)).await.remark.expect("the removal is rejected");
         assert!(remark.contains("is not drained (lag 5"), "{remark}");
     }
 
@@ -268,6 +268,24 @@ async fn removal_is_rejected_for_a_group_that_has_read_only_at_another_broker() 
     a.wait_for(DrainReport::is_drained).await;
     assert_eq!(start_at(&mut b.client, "late", "+consume.from", "first").await, response::SUCCESS);
     assert_eq!(b.client.offset("late", "T", 0, None).await, Ok(0));
+    a.assert_removal_is_rejected("late", "b").await;
+}
+
+#[tokio::test]
+async fn removal_is_rejected_for_a_group_of_another_broker_that_has_only_an_offset_here() {
+    let (name_server, mut a, mut b) = cluster().await;
+    a.send_five().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    // After a restart the topic is no longer new, so only the drain copies its groups.
+    let mut a = Box::pin(a.crash(&name_server)).await;
+    let delete = command(request::DELETE_SUBSCRIPTIONGROUP, &[("groupName", "late"), ("cleanOffset", "false")]);
+    for request in [group("late", 3), commit_offset("late", "T", 0, 0), delete] {
+        call_ok(&mut a.client, request).await;
+    }
+    for request in [group("late", 3), commit_offset("late", "T", 0, 0)] {
+        call_ok(&mut b.client, request).await;
+    }
     a.assert_removal_is_rejected("late", "b").await;
 }
 
