@@ -15,6 +15,7 @@ use mq_protocol::body::{self, BodyError, ClusterInfo, MASTER_ID, SubscriptionGro
 use mq_protocol::cluster::BrokerRecord;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
+use mq_protocol::lite::LiteGroupSettings;
 use mq_protocol::topic;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
@@ -27,7 +28,7 @@ use crate::config::BrokerConfig;
 use crate::peers::rpc;
 use crate::tables::assignment::MessageRequestModeMap;
 use crate::tables::audit::AuditEntry;
-use crate::tables::offsets::StoredOffsets;
+use crate::tables::offsets::{StoredOffsets, TooManyOffsets};
 use crate::tables::topics::TopicTable;
 
 /// Topics that are created within this interval share one round of requests.
@@ -42,6 +43,8 @@ enum MetadataCopyError {
     Call(#[from] RpcError),
     #[error(transparent)]
     Body(#[from] BodyError),
+    #[error(transparent)]
+    Offsets(#[from] TooManyOffsets),
     #[error("the tables cannot be changed: {0}")]
     Table(String),
 }
@@ -197,8 +200,13 @@ async fn copy_from_cluster(broker: &Arc<Broker>, scope: &MetadataCopyScope, fail
         if failing.insert(master.clone()) {
             warn!(master, %error, "consumer groups were not copied from another broker");
         }
-        // A table that is too large or unreadable would fail again.
-        is_complete &= matches!(error, MetadataCopyError::Body(_) | MetadataCopyError::Call(RpcError::Rejected { .. }));
+        // A table that is too large, unreadable or full would fail again.
+        is_complete &= matches!(
+            error,
+            MetadataCopyError::Body(_)
+                | MetadataCopyError::Offsets(_)
+                | MetadataCopyError::Call(RpcError::Rejected { .. })
+        );
     }
     is_complete
 }
@@ -248,24 +256,29 @@ fn table_error(error: impl std::fmt::Display) -> MetadataCopyError {
 fn apply(broker: &Broker, scope: &MetadataCopyScope, tables: PeerMetadataTables) -> Result<(), MetadataCopyError> {
     let Broker { log, metadata, clock, .. } = broker;
     let PeerMetadataTables { mut groups, modes, offsets } = tables;
-    let consumed: BTreeSet<(&str, &str)> = offsets
-        .offsets()
-        .map(|(group, topic, ..)| (group, topic))
-        .filter(|(_, topic)| scope.new_topics.contains(*topic) || scope.existing_topics.contains(*topic))
-        .collect();
+    let is_in_scope = |topic: &str| scope.new_topics.contains(topic) || scope.existing_topics.contains(topic);
+    let consumed: BTreeSet<(&str, &str)> =
+        offsets.offsets().map(|(group, topic, ..)| (group, topic)).filter(|(_, topic)| is_in_scope(topic)).collect();
     let covers = |topic: &str| scope.is_new_broker || scope.new_topics.contains(topic);
     if !scope.is_new_broker {
-        // An operator may have given a group other settings on this broker.
         let consumers: HashSet<&str> = consumed.iter().map(|(group, _)| *group).collect();
-        let is_missing = |group: &str| consumers.contains(group) && metadata.groups.get(group).is_none();
-        groups.subscription_group_table.retain(|group, _| is_missing(group));
+        groups.subscription_group_table.retain(|group, config| {
+            // A lite group has no offsets in the queues of its parent.
+            let is_bound = LiteGroupSettings::from_group(config).is_some_and(|lite| is_in_scope(&lite.parent));
+            // An operator may have given a group other settings on this broker.
+            (is_bound || consumers.contains(group.as_str())) && metadata.groups.get(group).is_none()
+        });
     }
     groups.forbidden_table.values_mut().for_each(|topics| topics.retain(|topic, _| covers(topic)));
     metadata.groups.inherit(groups, clock.now()).map_err(table_error)?;
     metadata.request_modes.inherit(modes, covers).map_err(table_error)?;
     for (group, topic) in consumed {
+        // A deleted group may have left its offsets.
+        if metadata.groups.get(group).is_none() {
+            continue;
+        }
         if scope.new_topics.contains(topic) || metadata.offsets.queue_offsets(group, topic).is_empty() {
-            metadata.begin_added_queues(log, group, topic, 0);
+            metadata.begin_added_queues(log, group, topic, 0)?;
         }
     }
     Ok(())

@@ -12,7 +12,6 @@ use mq_protocol::topic;
 use mq_protocol::unique_key::UniqueKeyGenerator;
 use mq_store::BoundaryType;
 use parking_lot::Mutex;
-use tracing::warn;
 
 use super::role::initial_registration_role;
 use super::timer_state::TimerState;
@@ -38,7 +37,7 @@ use crate::tables::assignment::MessageRequestModeTable;
 use crate::tables::audit::AuditLog;
 use crate::tables::cluster::ClusterTable;
 use crate::tables::groups::{ConsumeStart, GroupTable};
-use crate::tables::offsets::OffsetTable;
+use crate::tables::offsets::{OffsetTable, TooManyOffsets};
 use crate::tables::topics::TopicTable;
 use crate::tables::users::DurableUserTable;
 
@@ -92,17 +91,21 @@ impl MetadataTables {
 
     /// Gives a group that already consumes the topic an offset in each queue from `first_added` on: where `consume.from`
     /// says, or else at the first message. Without one it would have no lag there, and its clients might start at the end.
-    pub(crate) fn begin_added_queues(&self, log: &Log, group: &str, topic: &str, first_added: u32) {
-        let Some(config) = self.topics.get(topic) else { return };
+    pub(crate) fn begin_added_queues(
+        &self,
+        log: &Log,
+        group: &str,
+        topic: &str,
+        first_added: u32,
+    ) -> Result<(), TooManyOffsets> {
+        let Some(config) = self.topics.get(topic) else { return Ok(()) };
         for queue in (first_added..config.read_queue_nums).map(QueueId) {
-            if let Err(error) = self.offsets.admit(group, topic, queue) {
-                warn!(group, topic, %error, "a group may skip the first messages of an added queue");
-                return;
-            }
+            self.offsets.admit(group, topic, queue)?;
             if self.offsets.get(group, topic, queue).is_none() {
                 self.offsets.begin(group, topic, queue, self.added_queue_start(log, group, topic, queue));
             }
         }
+        Ok(())
     }
 
     /// A search that fails or is pending yields the first message, so that the group skips nothing.

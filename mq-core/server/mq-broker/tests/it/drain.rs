@@ -290,6 +290,23 @@ async fn removal_is_rejected_for_a_group_of_another_broker_that_has_only_an_offs
 }
 
 #[tokio::test]
+async fn drain_gives_no_offset_to_a_deleted_group() {
+    let (name_server, mut a, mut b) = cluster().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(DrainReport::is_drained).await;
+    // This broker must not see the group while it exists.
+    a.broker.abandon().await;
+    let delete = command(request::DELETE_SUBSCRIPTIONGROUP, &[("groupName", "old"), ("cleanOffset", "false")]);
+    for request in [group("old", 3), commit_offset("old", "T", 0, 0), delete] {
+        call_ok(&mut b.client, request).await;
+    }
+    a.env.wait_unlocked().await;
+    let mut a = Box::pin(TestMaster::start("a", a.env, &name_server)).await;
+    a.wait_for(DrainReport::is_drained).await;
+    assert_eq!(a.client.offset("old", "T", 0, Some(false)).await, Err(response::QUERY_NOT_FOUND));
+}
+
+#[tokio::test]
 async fn removal_is_rejected_for_a_group_with_a_start_that_has_never_run() {
     let (_name_server, mut a, _b) = cluster().await;
     a.send_five().await;
@@ -415,6 +432,16 @@ async fn lite_messages_are_lag_until_they_are_acknowledged() {
     assert_eq!(lags(a.report().await), [(Some(GROUP.to_owned()), 1), (None, 2)]);
     client.ack(&received[0]).await.unwrap();
     assert_eq!(lags(a.report().await), [(None, 2)]);
+}
+
+#[tokio::test]
+async fn lite_group_of_another_broker_has_lag() {
+    let (_name_server, mut a, b) = cluster().await;
+    LiteClient::set_up(&a.broker.node, &[]).await.send("x1 y1").await;
+    call_ok(&mut a.client, command(request::DELETE_SUBSCRIPTIONGROUP, &[("groupName", GROUP)])).await;
+    LiteClient::set_up(&b.broker.node, &[("lite.sub.wildcard", "true")]).await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(|report| report.remaining.iter().any(|row| row.group.as_deref() == Some(GROUP) && row.count == 2)).await;
 }
 
 #[tokio::test]

@@ -154,7 +154,8 @@ pub(crate) fn accept(broker: &Broker, required: &SuccessorRequirements) -> Resul
             )));
         }
         for group in groups.iter().filter(|group| broker.lite_binding(group, name).is_none()) {
-            broker.metadata.begin_added_queues(&broker.log, group, name, 0);
+            let begun = broker.metadata.begin_added_queues(&broker.log, group, name, 0);
+            begun.map_err(|error| rejection(format!("the group {group} gets no offset in {name}: {error}")))?;
         }
     }
     Ok(())

@@ -15,6 +15,7 @@ use mq_protocol::header::{
     CreateTopic, DeleteSubscriptionGroup, GetAllSubscriptionGroup, GetAllTopicConfig, GroupForbidden, UnsubscribeGroup,
 };
 use serde_json::json;
+use tracing::warn;
 
 use crate::broker::{Broker, Requirement, Target};
 use crate::error::{BrokerError, ErrorKind};
@@ -351,8 +352,11 @@ fn put_topics(
 /// Starts the groups of changed topics in the queues that these did not have `before`.
 pub(crate) fn begin_added_queues(broker: &Broker, before: &[Arc<TopicConfig>]) {
     for config in before {
-        for group in broker.metadata.offsets.groups_of(&config.topic_name) {
-            broker.metadata.begin_added_queues(&broker.log, &group, &config.topic_name, config.read_queue_nums);
+        let topic = config.topic_name.as_str();
+        for group in broker.metadata.offsets.groups_of(topic) {
+            if let Err(error) = broker.metadata.begin_added_queues(&broker.log, &group, topic, config.read_queue_nums) {
+                warn!(group = &*group, topic, %error, "a group may skip the first messages of an added queue");
+            }
         }
     }
 }
