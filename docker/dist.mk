@@ -4,8 +4,10 @@ artifacts := target/artifacts
 shop_images := order-service flash-sale seckill-demo
 
 # $(call static_build,COMMAND). With --target, the flag leaves out build scripts and macros, which cannot be static.
+# By default, getrandom looks for its function with dlsym. That fails in a static program, which would then need /dev/urandom.
 host = $(shell rustc --print host-tuple)
-static_build = RUSTFLAGS="$${RUSTFLAGS:-} -C target-feature=+crt-static" $(1) --target $(host)
+static_flags := -C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"
+static_build = RUSTFLAGS="$${RUSTFLAGS:-} "'$(static_flags)' $(1) --target $(host)
 
 .PHONY: static-mq
 static-mq: rust ## The broker without shared libraries, as it is released: target/static/mq; BINS=mq-lab adds programs
