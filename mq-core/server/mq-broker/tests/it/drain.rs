@@ -435,11 +435,12 @@ async fn lite_messages_are_lag_until_they_are_acknowledged() {
 }
 
 #[tokio::test]
-async fn lite_group_of_another_broker_has_lag() {
+async fn wildcard_lite_group_of_another_broker_has_lag() {
     let (_name_server, mut a, b) = cluster().await;
-    LiteClient::set_up(&a.broker.node, &[]).await.send("x1 y1").await;
+    let wildcard = [("lite.sub.wildcard", "true")];
+    LiteClient::set_up(&a.broker.node, &wildcard).await.send("x1 y1").await;
     call_ok(&mut a.client, command(request::DELETE_SUBSCRIPTIONGROUP, &[("groupName", GROUP)])).await;
-    LiteClient::set_up(&b.broker.node, &[("lite.sub.wildcard", "true")]).await;
+    LiteClient::set_up(&b.broker.node, &wildcard).await;
     call_ok(&mut a.client, drain_to("b")).await;
     a.wait_for(|report| report.remaining.iter().any(|row| row.group.as_deref() == Some(GROUP) && row.count == 2)).await;
 }
