@@ -87,6 +87,7 @@ async fn invalid_row_fails_its_insert<D: CallerDatabase>(engine: DatabaseEngine)
     }
 }
 
+#[cfg(feature = "server-tests")]
 #[tokio::test]
 async fn ordered_insert_needs_no_search_path() {
     let fixture = OutboxFixture::start(DatabaseEngine::Postgres).await;
