@@ -1,10 +1,8 @@
-//! `shop-lab bench`: measures the whole shop on PostgreSQL against its goals. Its requests and queries also work on an older shop,
-//! which gets the variables of this process.
+//! `shop-lab bench`: measures the whole shop on PostgreSQL against its goals.
 
 use std::collections::HashMap;
 use std::io::{Write, stdout};
 use std::ops::RangeBounds;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -69,28 +67,15 @@ const COMPLETE: [CountQuery; 6] = [
 ];
 
 pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCode> {
-    let pass = |directory, is_counting| Box::pin(run_pass(directory, is_counting, args.orders, &shutdown));
-    writeln!(stdout(), "This shop:")?;
-    let [crowd, purchases, cpu_ms] = pass(None, false).await?;
-    let [commits, statements, round_trips] = pass(None, true).await?;
+    let pass = |is_counting| Box::pin(run_pass(is_counting, args.orders, &shutdown));
+    let [crowd, ..] = pass(false).await?;
+    let [commits, statements, round_trips] = pass(true).await?;
     writeln!(
         stdout(),
         "For each order: {commits:.1} commits, {statements:.1} statements, {round_trips:.1} round trips"
     )?;
-    let other = if let Some(directory) = &args.other {
-        writeln!(stdout(), "\nThe shop in {}:", directory.display())?;
-        Some(pass(Some(directory.clone()), false).await?)
-    } else {
-        None
-    };
     writeln!(stdout(), "\nGoals:")?;
     print_goal(crowd, 0.5.., "times the requests a second of a static file, at least 0.5")?;
-    if let Some([_, other_purchases, other_cpu_ms]) = other {
-        print_goal(purchases / other_purchases, 1.5.., "times the purchases a second, at least 1.5")?;
-        print_goal(cpu_ms / other_cpu_ms, ..=1.0, "times the CPU for each order, at most 1")?;
-    } else {
-        writeln!(stdout(), "The other goals need an older shop in OTHER=/directory.")?;
-    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -99,12 +84,7 @@ fn print_goal(value: f64, goal: impl RangeBounds<f64>, text: &str) -> std::io::R
 }
 
 /// Starts a new shop, and returns the results of [`Shop::count_database_work`] or of [`Shop::measure_speed`].
-async fn run_pass(
-    program_directory: Option<PathBuf>,
-    is_counting: bool,
-    orders: u64,
-    shutdown: &CancellationToken,
-) -> Result<[f64; 3]> {
+async fn run_pass(is_counting: bool, orders: u64, shutdown: &CancellationToken) -> Result<[f64; 3]> {
     // Analytics reads a replication slot.
     let start = || DatabaseServer::start(database::DatabaseKind::Postgres, &[("wal_level", "logical")]);
     let postgres = tokio::task::spawn_blocking(start).await??;
@@ -128,7 +108,7 @@ async fn run_pass(
         nodes: BrokerNodeCount::One,
         brokers: 1,
         broker_settings: String::new(),
-        program_directory,
+        program_directory: None,
         database: DatabaseKind::default(),
         database_url: Some(url),
         time_to_pay: TimeToPay { seconds: timer_seconds },

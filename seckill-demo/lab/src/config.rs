@@ -31,9 +31,6 @@ pub struct BenchArgs {
     /// How many orders are measured.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub orders: u64,
-    /// A directory with an older mq, order-service, flash-sale and seckill-demo to compare with.
-    #[arg(long)]
-    pub other: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

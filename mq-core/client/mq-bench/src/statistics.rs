@@ -2,9 +2,6 @@
 
 use std::collections::BTreeMap;
 
-/// The probability that the true median lies beyond one end of [`median_interval`].
-const TAIL_PROBABILITY: f64 = 0.025;
-
 /// Returns the indices of the contenders in the order in which they run. Each round has all of them, and reverses the order of the
 /// round before. So a machine that changes its speed affects all alike, and none always runs first.
 pub fn alternating_order(rounds: usize, contenders: usize) -> impl Iterator<Item = usize> {
@@ -34,24 +31,6 @@ pub fn maximum(values: impl IntoIterator<Item = f64>) -> f64 {
 /// Divides each value by the reference's value of the same round.
 pub fn ratios(measured: &[f64], reference: &[f64]) -> Vec<f64> {
     measured.iter().zip(reference).map(|(measured, reference)| measured / reference).collect()
-}
-
-/// Returns two values that enclose the true median with a probability of at least 95 % (sign test). That needs 6 to 1,000 values.
-pub fn median_interval(values: impl IntoIterator<Item = f64>) -> Option<[f64; 2]> {
-    let values = sorted(values);
-    let count = values.len();
-    let mut exactly = 0.5_f64.powi(i32::try_from(count).ok().filter(|count| *count <= 1_000)?);
-    let mut at_most = 0.0;
-    let mut interval = None;
-    for outside in 0..count / 2 {
-        at_most += exactly;
-        if at_most > TAIL_PROBABILITY {
-            break;
-        }
-        interval = Some([values[outside], values[count - 1 - outside]]);
-        exactly *= (count - outside) as f64 / (outside + 1) as f64;
-    }
-    interval
 }
 
 fn sorted(values: impl IntoIterator<Item = f64>) -> Vec<f64> {
@@ -97,11 +76,5 @@ mod tests {
     #[test]
     fn median_is_nan_when_nothing_was_measured() {
         assert!(SamplesByMetric::default().median("send").is_nan());
-    }
-
-    #[test]
-    fn median_interval_has_the_ranks_of_the_sign_test() {
-        let interval = |count: u32| median_interval((1..=count).map(f64::from));
-        assert_eq!([5, 6, 20].map(interval), [None, Some([1.0, 6.0]), Some([6.0, 15.0])]);
     }
 }

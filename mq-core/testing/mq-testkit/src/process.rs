@@ -110,8 +110,6 @@ pub struct MqProcess {
     pub grpc: SocketAddr,
     /// False: it runs as `mq broker`, and the name server is another process.
     has_name_server: bool,
-    /// The program, if it is not [`mq_binary`].
-    pub program: Option<PathBuf>,
     /// Further arguments of the next starts.
     pub arguments: Vec<String>,
     child: LoggedChild,
@@ -134,7 +132,6 @@ impl MqProcess {
             name_server,
             grpc,
             has_name_server: true,
-            program: None,
             arguments: Vec::new(),
             child,
             environment,
@@ -164,7 +161,7 @@ impl MqProcess {
 
     /// Starts it and waits until its ports accept connections and its name server knows it.
     pub fn start(&mut self) -> Result<()> {
-        let mut command = Command::new(self.program.as_deref().unwrap_or(mq_binary()?));
+        let mut command = Command::new(mq_binary()?);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         if self.has_name_server {
             command.args(["up", "--namesrv-port", &self.name_server.port().to_string()]);

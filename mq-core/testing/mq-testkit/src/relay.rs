@@ -28,7 +28,7 @@ impl RelayProcess {
         Self::from_program(&given.unwrap_or_else(|| workspace_binary("txn-relay"))?, directory, arguments)
     }
 
-    /// Prepares the relay of another build.
+    /// Prepares a relay that runs `program`.
     pub fn from_program(program: &Path, directory: &Path, arguments: &[&str]) -> Result<Self> {
         let [port] = free_ports()?;
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -24,27 +24,6 @@ fn run_bench(line: &str) -> String {
 }
 
 #[test]
-fn builds_are_compared_on_both_protocols_without_leaving_files() {
-    let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
-    let mq = mq_binary().expect("mq builds");
-    let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
-        .args(["bench", "builds", "--runs", "1", "--count", "500", "--dir"])
-        .arg(directory.path())
-        .arg(mq.as_os_str())
-        .env("MQ_BIN", mq.as_os_str())
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("it starts");
-    // The exit status says whether the goals are met, which depends on the machine. Any other failure prints no table.
-    let table = String::from_utf8_lossy(&output.stdout);
-    for row in ["CPU per remoting", "CPU per gRPC"] {
-        assert_eq!(table.matches(row).count(), 3, "{table}");
-    }
-    assert!(table.contains("at most 1.02x") && table.contains("at most 1.03x"), "{table}");
-    assert_eq!(directory.path().read_dir().expect("readable").count(), 0);
-}
-
-#[test]
 fn commit_order_is_measured_against_its_goals() {
     let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --warmup 0 --workers 4");
     assert_eq!(table.matches("at least").count(), 3, "{table}");

@@ -1,7 +1,6 @@
 //! The benchmarks behind docs/reference/performance.md. Unlike `mq bench`, each starts the servers that it measures.
 
 mod apache;
-mod builds;
 mod cluster;
 mod cold;
 mod expiry;
@@ -25,8 +24,6 @@ pub(crate) struct BenchOptions {
 enum BenchSubcommand {
     /// Measures Apache RocketMQ 5.5 and ours in turn.
     Apache(apache::CompareApacheOptions),
-    /// Measures the CPU time of sends, reads and transactions on both protocols, in turn with another build of `mq`.
-    Builds(builds::CompareBuildsOptions),
     /// Measures reads of a backlog that has left the page cache, and live transactions beside them.
     Cold(cold::ColdBenchOptions),
     /// Measures a service's transactions end to end: the SDK beside no message, outbox tables and the Java client.
@@ -43,7 +40,7 @@ enum BenchSubcommand {
     /// Runs the consumer that `inbox` and `expiry` measure.
     #[command(hide = true)]
     InboxService(inbox::service::InboxServiceBenchOptions),
-    /// Measures a Python and a Spring service beside an older build and Apache's producer, and the relay alone, with their goals.
+    /// Measures a Python and a Spring service beside Apache's producer, the relay alone, and the libraries' consumers, with their goals.
     Languages(languages::LanguagesBenchOptions),
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
@@ -54,7 +51,6 @@ enum BenchSubcommand {
 pub(crate) fn run(options: BenchOptions) -> Result<()> {
     match options.scenario {
         BenchSubcommand::Apache(options) => apache::compare(&options),
-        BenchSubcommand::Builds(options) => builds::compare(&options),
         BenchSubcommand::Cold(options) => cold::measure(&options),
         BenchSubcommand::Txn(options) => txn::compare(&options),
         BenchSubcommand::TxnService(options) => txn::service::run(&options),

@@ -106,12 +106,6 @@ impl CheckbackServer {
         Ok(Self { process, _directory: directory })
     }
 
-    /// Lets it run another build of `mq`.
-    pub(crate) fn with_program(mut self, program: Option<&Path>) -> Self {
-        self.process.program = program.map(Into::into);
-        self
-    }
-
     pub(crate) fn store(&self) -> PathBuf {
         self.process.store()
     }

@@ -24,7 +24,7 @@ const IDLE_POLLS: [usize; 2] = [20, 50];
 pub(super) async fn measure(bench: &ExpiryBench<'_>, engine: DatabaseEngine) -> Result<Vec<Measurement>> {
     let label = engine.label();
     let mut filled = Box::pin(FilledInbox::write_rows(bench, engine)).await?;
-    let row_bytes = filled.inbox.bytes().await? as f64 / filled.inbox.count_rows().await? as f64;
+    let row_bytes = filled.inbox.bytes().await? as f64 / filled.rows as f64;
     let mut measurements =
         vec![Measurement::new(format!("{label}: bytes of an inbox row with its indexes"), row_bytes)];
     if bench.options.only != Some(ExpiryPart::Bytes) {
@@ -40,6 +40,8 @@ struct FilledInbox {
     relay: RelayProcess,
     inbox: InboxDatabase,
     server: DeployedDatabase,
+    /// The number of rows that the consumer has written.
+    rows: i64,
 }
 
 impl FilledInbox {
@@ -53,13 +55,12 @@ impl FilledInbox {
             run_and_read_metric(&mut bench.consumer(&inbox, rows, WRITE_SECONDS)?).await?;
             rows = inbox.count_rows().await?;
         }
-        Ok(Self { relay, inbox, server })
+        Ok(Self { relay, inbox, server, rows })
     }
 
     /// Returns the server's microseconds of CPU for each row, from the relay's start until the rows' space is free.
     async fn delete_rows(&mut self, due: i64) -> Result<f64> {
         let label = self.server.engine.label();
-        let rows_before = self.inbox.count_rows().await?;
         let deletions_before = self.inbox.deletions().await?;
         let pid = self.server.process_id()?;
         let mut samples = vec![CpuSample::take(pid)?];
@@ -80,7 +81,7 @@ impl FilledInbox {
         self.inbox.reclaim().await?;
         let end = CpuSample::take(pid)?;
 
-        let deleted = rows_before - self.inbox.count_rows().await?;
+        let deleted = self.rows - self.inbox.count_rows().await?;
         let total = end.cpu_seconds - samples[0].cpu_seconds;
         // The idle load includes these polls and those of the relay.
         let [from, to] = IDLE_POLLS.map(|poll| &samples[poll]);

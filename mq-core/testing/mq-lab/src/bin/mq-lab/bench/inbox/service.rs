@@ -1,5 +1,5 @@
 //! The measured consumer, as a process of its own. It has the SDK's default settings, and its handler runs one INSERT.
-//! It prints its metric as one number. Later builds call it as their reference, so they depend on its options.
+//! It prints its metric as one number.
 
 use std::io::Write;
 use std::sync::Arc;

@@ -2,13 +2,12 @@
 //!
 //! Go and Spring run the drivers of the libraries' tests. Python has its own program, because its driver has no pool for psycopg.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use mq_bench::goals::{Goal, Measurement};
+use mq_bench::goals::Measurement;
 use mq_bench::statistics::{SamplesByMetric, alternating_order};
 use mq_bench::usage;
 use mq_client::{Message, Producer};
@@ -23,11 +22,12 @@ use tokio::time::{Instant, sleep};
 use super::LanguagesBenchOptions;
 use crate::bench::servers::directory;
 use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase, relay_program};
+use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase};
 
 const TOPIC: &str = "BACKLOG";
 const RATE: &str = "messages/s";
 const CPU: &str = "CPU of all processes per message, µs";
+const HANDLERS: [&str; 2] = ["single", "batch"];
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Until the consumers have handled this many backlogs, the JVM still compiles them.
 const WARMUP_RUNS: usize = 2;
@@ -37,11 +37,9 @@ const BATCH_FACTOR: u64 = 8;
 pub(super) async fn measure(options: &LanguagesBenchOptions) -> Result<Vec<Measurement>> {
     let mut rows = Vec::new();
     for language in ["python", "go", "spring"] {
-        let mut cases = vec![(None, false), (None, true)];
-        cases.extend(options.other.as_deref().map(|build| (Some(build), false)));
         let mut contenders = Vec::new();
-        for (build, has_batches) in cases {
-            let mut contender = Box::pin(ConsumerContender::start(language, build, has_batches, options)).await?;
+        for has_batches in [false, true] {
+            let mut contender = Box::pin(ConsumerContender::start(language, has_batches, options)).await?;
             for _ in 0..if language == "spring" { WARMUP_RUNS } else { 0 } {
                 Box::pin(contender.run()).await?;
             }
@@ -50,24 +48,13 @@ pub(super) async fn measure(options: &LanguagesBenchOptions) -> Result<Vec<Measu
         let mut samples = vec![SamplesByMetric::default(); contenders.len()];
         for turn in alternating_order(options.runs.into(), contenders.len()) {
             let (rate, cpu) = Box::pin(contenders[turn].run()).await?;
-            eprintln!("{language}, {}: {rate:.0}/s, {cpu:.0} µs", ["single", "batch", "the other build"][turn]);
+            eprintln!("{language}, {}: {rate:.0}/s, {cpu:.0} µs", HANDLERS[turn]);
             samples[turn].record(RATE, rate);
             samples[turn].record(CPU, cpu);
         }
-        for (handler, ours) in ["single", "batch"].into_iter().zip(&samples) {
+        for (handler, samples) in HANDLERS.into_iter().zip(&samples) {
             for metric in [RATE, CPU] {
-                let name = format!("{language}, {handler} handler: {metric}");
-                let Some(other) = samples.get(2) else {
-                    rows.push(Measurement::new(name, ours.median(metric)));
-                    continue;
-                };
-                let goal = match (language, handler, metric) {
-                    ("python", "single", CPU) => Some(Goal::RatioAtMost(0.33)),
-                    (_, "batch", RATE) => Some(Goal::RatioAtLeast(8.0)),
-                    _ => None,
-                };
-                let name = format!("{name}; beside the other build's single one");
-                rows.push(Measurement::paired(name, ours.values(metric), other.values(metric)).with_goal(goal));
+                rows.push(Measurement::new(format!("{language}, {handler} handler: {metric}"), samples.median(metric)));
             }
         }
     }
@@ -87,27 +74,18 @@ struct ConsumerContender {
 }
 
 impl ConsumerContender {
-    /// `build` is the directory of another build.
-    async fn start(
-        language: &str,
-        build: Option<&Path>,
-        has_batches: bool,
-        options: &LanguagesBenchOptions,
-    ) -> Result<Self> {
+    async fn start(language: &str, has_batches: bool, options: &LanguagesBenchOptions) -> Result<Self> {
         let directory = directory(&options.dir)?;
         let path = directory.path();
         let database = Box::pin(DeployedDatabase::start(DatabaseEngine::Postgres, path)).await?;
         let pool = PgPool::connect(&database.url).await?;
         sqlx::raw_sql("CREATE TABLE effects (order_key TEXT)").execute(&pool).await?;
-        let broker = DeployedBroker::from_program(path, build.map(|build| build.join("mq")).as_deref()).await?;
+        let broker = DeployedBroker::checkback(path).await?;
         let name_servers = broker.name_servers.as_str();
         let shared = ["--group", "bench", "--database", &database.url];
         // The relay runs only to create the tables.
         let arguments = [&shared[..], &["--create-tables", "--nameserver", name_servers]].concat();
-        let mut relay = match build {
-            None => RelayProcess::new(path, &arguments)?,
-            Some(build) => RelayProcess::from_program(&relay_program(build)?, path, &arguments)?,
-        };
+        let mut relay = RelayProcess::new(path, &arguments)?;
         relay.start()?;
         relay.stop()?;
 
@@ -118,12 +96,8 @@ impl ConsumerContender {
         stream::iter(0..backlog).map(send).buffer_unordered(256).try_for_each(async |_| Ok(())).await?;
         producer.close().await;
 
-        let mut command = driver_command(language, build)?;
+        let mut command = driver_command(language)?;
         command.args(shared).args(["--topic", TOPIC, "--broker", &broker.grpc_address()?.to_string()]);
-        if build.is_some() && language == "spring" {
-            // That starter may consume over remoting.
-            command.env("CHECKBACK_NAMESERVER", name_servers);
-        }
         let service = ServiceProcess::start(command).await;
         let consume = if has_batches { "consume batch=32" } else { "consume" };
         Ok(Self { service, consume, backlog, runs: 0, broker, pool, database, _directory: directory })
@@ -165,11 +139,11 @@ impl ConsumerContender {
     }
 }
 
-fn driver_command(language: &str, build: Option<&Path>) -> Result<Command> {
+fn driver_command(language: &str) -> Result<Command> {
     if language == "python" {
-        return super::contender::python_program("consumer.py", build);
+        return Ok(super::contender::python_program("consumer.py"));
     }
-    let driver = build.unwrap_or(&workspace().join("target")).join(format!("contract-{language}/driver"));
+    let driver = workspace().join(format!("target/contract-{language}/driver"));
     ensure!(driver.exists(), "{} is not there: `make contract-drivers` builds it in target", driver.display());
     let mut command = Command::new(driver);
     command.args(["--variant", if language == "go" { "pgx" } else { "jdbc" }]);

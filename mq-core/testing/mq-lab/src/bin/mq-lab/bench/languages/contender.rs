@@ -18,7 +18,7 @@ use super::run::ObservedRun;
 use super::service::{Load, MeasuredService};
 use crate::bench::servers::directory;
 use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase, relay_program};
+use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase};
 
 const GROUP: &str = "bench-orders";
 /// Each run has a range of this many order ids.
@@ -43,26 +43,24 @@ pub(super) enum Language {
 
 /// Where a contender's library, broker and relay come from.
 #[derive(Clone, Copy)]
-pub(super) enum Stack<'a> {
-    ThisBuild,
-    OtherBuild(&'a Path),
+pub(super) enum Stack {
+    Checkback,
     /// The official Java producer with a check table, on Apache's broker.
     Apache,
 }
 
-impl Stack<'_> {
+impl Stack {
     pub(super) fn label(self) -> &'static str {
         match self {
-            Self::ThisBuild => "this build",
-            Self::OtherBuild(_) => "the other build",
+            Self::Checkback => "Checkback",
             Self::Apache => "the check table on Apache",
         }
     }
 }
 
 /// Each contender has its own database server, so that the server's CPU time is that contender's alone.
-pub(super) struct Contender<'a> {
-    pub(super) stack: Stack<'a>,
+pub(super) struct Contender {
+    pub(super) stack: Stack,
     service: MeasuredService,
     relay: Option<RelayProcess>,
     broker: DeployedBroker,
@@ -72,16 +70,15 @@ pub(super) struct Contender<'a> {
     _directory: TempDir,
 }
 
-impl<'a> Contender<'a> {
-    pub(super) async fn start(language: Language, stack: Stack<'a>, workers: u16, parent: &Path) -> Result<Self> {
+impl Contender {
+    pub(super) async fn start(language: Language, stack: Stack, workers: u16, parent: &Path) -> Result<Self> {
         let directory = directory(parent)?;
         let path = directory.path();
         let database = Box::pin(DeployedDatabase::start(DatabaseEngine::Postgres, path)).await?;
         let pool = PgPool::connect(&database.url).await?;
         sqlx::raw_sql(TABLES).execute(&pool).await?;
         let broker = match stack {
-            Stack::ThisBuild => DeployedBroker::checkback(path).await?,
-            Stack::OtherBuild(build) => DeployedBroker::from_program(path, Some(build.join("mq").as_path())).await?,
+            Stack::Checkback => DeployedBroker::checkback(path).await?,
             Stack::Apache => Box::pin(DeployedBroker::apache(path, APACHE_TUNED)).await?,
         };
 
@@ -89,15 +86,14 @@ impl<'a> Contender<'a> {
         let name_servers = broker.name_servers.as_str();
         let arguments = ["--group", GROUP, "--create-tables", "--database", url, "--nameserver", name_servers];
         let mut relay = match stack {
-            Stack::ThisBuild => Some(RelayProcess::new(path, &arguments)?),
-            Stack::OtherBuild(build) => Some(RelayProcess::from_program(&relay_program(build)?, path, &arguments)?),
+            Stack::Checkback => Some(RelayProcess::new(path, &arguments)?),
             Stack::Apache => None,
         };
         if let Some(relay) = &mut relay {
             relay.start()?;
         }
         let command = match language {
-            Language::Python => python_command(stack, url, &broker, workers)?,
+            Language::Python => python_command(url, workers),
             Language::Spring => spring_command(stack, url, &broker, workers, path)?,
         };
         let service = MeasuredService::start(command).await?;
@@ -152,32 +148,25 @@ impl<'a> Contender<'a> {
     }
 }
 
-/// Returns the command of a program in bench-python, with the library of this build or of the one in `build`.
-pub(super) fn python_program(name: &str, build: Option<&Path>) -> Result<Command> {
-    let library = build.map_or_else(|| workspace().join("txn/clients/python/src"), |build| build.join("python"));
-    ensure!(library.join("checkback").is_dir(), "{} has no package checkback", library.display());
+/// Returns the command of a program in bench-python.
+pub(super) fn python_program(name: &str) -> Command {
+    let library = workspace().join("txn/clients/python/src");
     let output = workspace().join("target/contract-python");
     let mut command = Command::new(output.join("venv/bin/python"));
     command.arg(workspace().join("mq-core/testing/mq-lab/clients/bench-python").join(name));
     command.env("PYTHONPATH", library).env("PYTHONPYCACHEPREFIX", output.join("bytecode"));
-    Ok(command)
+    command
 }
 
-fn python_command(stack: Stack<'_>, url: &str, broker: &DeployedBroker, workers: u16) -> Result<Command> {
-    let build = if let Stack::OtherBuild(build) = stack { Some(build) } else { None };
-    let mut command = python_program("order_load.py", build)?;
+fn python_command(url: &str, workers: u16) -> Command {
+    let mut command = python_program("order_load.py");
     command.args([url, GROUP]).arg(workers.to_string());
-    // The other build's library may send to the broker itself.
-    command.env("CHECKBACK_BROKER", broker.grpc_address()?.to_string());
-    Ok(command)
+    command
 }
 
 /// The JVM keeps its files in `home`.
-fn spring_command(stack: Stack<'_>, url: &str, broker: &DeployedBroker, workers: u16, home: &Path) -> Result<Command> {
-    let jar = match stack {
-        Stack::OtherBuild(build) => build.join("bench-spring/bench-spring.jar"),
-        _ => workspace().join("target/bench-spring/bench-spring.jar"),
-    };
+fn spring_command(stack: Stack, url: &str, broker: &DeployedBroker, workers: u16, home: &Path) -> Result<Command> {
+    let jar = workspace().join("target/bench-spring/bench-spring.jar");
     ensure!(jar.exists(), "{} is not there: `make bench-languages` builds it in target", jar.display());
     let profile = if matches!(stack, Stack::Apache) { "check-table" } else { "starter" };
     let address = url.rsplit_once('@').context("the database's URL has no user")?.1;

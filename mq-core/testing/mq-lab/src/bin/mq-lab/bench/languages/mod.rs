@@ -1,5 +1,5 @@
-//! `languages`: a Python and a Spring service that publish through the outbox, beside their references, the relay alone, and
-//! the consumers of all three libraries.
+//! `languages`: a Python and a Spring service that publish through the outbox, the relay alone, and the consumers of all three
+//! libraries.
 //! This file owns the order of the services' runs, and their goals.
 
 mod consumers;
@@ -25,10 +25,6 @@ const PYTHON_THREADS: u16 = 4;
 
 #[derive(Args)]
 pub(crate) struct LanguagesBenchOptions {
-    /// The directory of an older build. It has `mq`, `txn-relay` or `txn-checker`, a copy of txn/clients/python/src as `python`,
-    /// and copies of bench-spring, contract-go and contract-spring from target.
-    #[arg(long, value_name = "DIRECTORY")]
-    other: Option<PathBuf>,
     /// Measures only this part.
     #[arg(long, value_name = "PART")]
     only: Option<LanguagesPart>,
@@ -66,13 +62,13 @@ pub(crate) struct LanguagesBenchOptions {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum LanguagesPart {
-    /// A service with psycopg and four threads, beside that of --other.
+    /// A service with psycopg and four threads.
     Python,
-    /// A Spring Boot service, beside that of --other and beside the official producer on Apache's broker.
+    /// A Spring Boot service, beside the official producer on Apache's broker.
     Spring,
     /// The queries of idle relays, and a relay's rate while an open snapshot keeps dead rows.
     Relay,
-    /// The single and the batch handlers of Python, Go and Spring on a backlog, beside the single ones of --other.
+    /// The single and the batch handlers of Python, Go and Spring on a backlog.
     Consumers,
 }
 
@@ -100,13 +96,10 @@ pub(crate) async fn compare(options: &LanguagesBenchOptions) -> Result<()> {
     print_and_check(&rows)
 }
 
-fn full_load_goal(language: Language, reference: Stack<'_>, metric: &str) -> Option<Goal> {
-    match (language, reference, metric) {
-        (Language::Python, Stack::OtherBuild(_), THROUGHPUT) => Some(Goal::RatioAtLeast(3.0)),
-        (Language::Python, Stack::OtherBuild(_), TOTAL_CPU) => Some(Goal::RatioAtMost(0.25)),
-        (Language::Spring, Stack::OtherBuild(_), THROUGHPUT) => Some(Goal::RatioAtLeast(1.3)),
-        (Language::Spring, Stack::Apache, THROUGHPUT) => Some(Goal::RatioAtLeast(1.5)),
-        (Language::Spring, Stack::Apache, DELIVERY_P50) => Some(Goal::RatioAtMost(0.5)),
+fn full_load_goal(metric: &str) -> Option<Goal> {
+    match metric {
+        THROUGHPUT => Some(Goal::RatioAtLeast(1.5)),
+        DELIVERY_P50 => Some(Goal::RatioAtMost(0.5)),
         _ => None,
     }
 }
@@ -114,14 +107,13 @@ fn full_load_goal(language: Language, reference: Stack<'_>, metric: &str) -> Opt
 async fn measure_service(language: Language, options: &LanguagesBenchOptions) -> Result<Vec<Measurement>> {
     let is_spring = matches!(language, Language::Spring);
     let workers = if is_spring { options.workers } else { PYTHON_THREADS };
-    let mut stacks = vec![Stack::ThisBuild];
-    stacks.extend(options.other.as_deref().map(Stack::OtherBuild));
+    let mut stacks = vec![Stack::Checkback];
     if is_spring && !options.no_apache {
         stacks.push(Stack::Apache);
     }
     let mut contenders = Vec::new();
-    for stack in &stacks {
-        let contender = Box::pin(Contender::start(language, *stack, workers, &options.dir)).await;
+    for stack in stacks {
+        let contender = Box::pin(Contender::start(language, stack, workers, &options.dir)).await;
         contenders.push(contender.with_context(|| format!("{language:?} on {} did not start", stack.label()))?);
     }
     for contender in &mut contenders {
@@ -137,19 +129,18 @@ async fn measure_service(language: Language, options: &LanguagesBenchOptions) ->
     let mut metrics = Vec::from([THROUGHPUT, COMMITS, DELIVERY_P50, COMMIT_P50, TOTAL_CPU].map(String::from));
     metrics.extend(PROCESSES.map(run::cpu_metric));
     let samples = take_turns(&mut contenders, 0, options).await?;
-    let goal = |reference: Stack<'_>, metric: &str| full_load_goal(language, reference, metric);
-    let mut rows = paired_rows(&format!("{language:?}, {workers} at once"), &metrics, &stacks, &samples, goal);
+    let mut rows = paired_rows(&format!("{language:?}, {workers} at once"), &metrics, &samples, full_load_goal);
     if is_spring {
         let metrics = [DELIVERY_P50, DELIVERY_P99, TRANSACTION_P50].map(String::from);
         let samples = take_turns(&mut contenders, options.rate, options).await?;
-        rows.extend(paired_rows(&format!("Spring, {}/s", options.rate), &metrics, &stacks, &samples, |_, _| None));
+        rows.extend(paired_rows(&format!("Spring, {}/s", options.rate), &metrics, &samples, |_| None));
     }
     Ok(rows)
 }
 
 /// Returns the samples of each contender. A rate of 0 is full load.
 async fn take_turns(
-    contenders: &mut [Contender<'_>],
+    contenders: &mut [Contender],
     rate: u64,
     options: &LanguagesBenchOptions,
 ) -> Result<Vec<SamplesByMetric>> {
@@ -168,28 +159,24 @@ async fn take_turns(
     Ok(samples)
 }
 
-/// Compares the first stack with each of the others. Without any, the rows have no reference.
+/// `samples` has Checkback's, followed by Apache's if Apache has run. Those are the reference.
 fn paired_rows(
     case: &str,
     metrics: &[String],
-    stacks: &[Stack<'_>],
     samples: &[SamplesByMetric],
-    goal: impl Fn(Stack<'_>, &str) -> Option<Goal>,
+    goal: fn(&str) -> Option<Goal>,
 ) -> Vec<Measurement> {
     let ours = &samples[0];
-    if stacks.len() == 1 {
-        return metrics
-            .iter()
-            .map(|metric| Measurement::new(format!("{case}: {metric}"), ours.median(metric)))
-            .collect();
-    }
     let mut rows = Vec::new();
-    for (stack, reference) in stacks.iter().zip(samples).skip(1) {
-        for metric in metrics {
-            let name = format!("{case}: {metric}; beside {}", stack.label());
-            let row = Measurement::paired(name, ours.values(metric), reference.values(metric));
-            rows.push(row.with_goal(goal(*stack, metric.as_str())));
-        }
+    for metric in metrics {
+        let row = match samples.get(1) {
+            Some(apache) => {
+                let name = format!("{case}: {metric}; beside {}", Stack::Apache.label());
+                Measurement::paired(name, ours.values(metric), apache.values(metric))
+            }
+            None => Measurement::new(format!("{case}: {metric}"), ours.median(metric)),
+        };
+        rows.push(row.with_goal(goal(metric)));
     }
     rows
 }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -77,12 +77,6 @@ impl DeployedDatabase {
     }
 }
 
-/// Returns the relay in the directory of another build. A build without the outbox table has a checker in its place.
-pub(crate) fn relay_program(build: &Path) -> Result<PathBuf> {
-    let found = ["txn-relay", "txn-checker"].into_iter().map(|name| build.join(name)).find(|path| path.is_file());
-    found.with_context(|| format!("{} has neither txn-relay nor txn-checker", build.display()))
-}
-
 /// A running broker, with the consumer that reads its messages.
 pub(crate) struct DeployedBroker {
     pub(crate) name_servers: String,
@@ -94,12 +88,7 @@ pub(crate) struct DeployedBroker {
 
 impl DeployedBroker {
     pub(crate) async fn checkback(directory: &Path) -> Result<Self> {
-        Self::from_program(directory, None).await
-    }
-
-    /// `program` is the `mq` of another build.
-    pub(crate) async fn from_program(directory: &Path, program: Option<&Path>) -> Result<Self> {
-        let server = CheckbackServer::new(directory, "SYNC_FLUSH")?.with_program(program);
+        let server = CheckbackServer::new(directory, "SYNC_FLUSH")?;
         Box::pin(Self::start(server.name_server().to_string(), Box::new(server), None)).await
     }
 

@@ -1,6 +1,5 @@
 //! The measured service, as a process of its own. Each transaction writes a row and publishes an order. The service prints
 //! when its measured time begins and ends, and then a line for each [`CommittedOrder`].
-//! Later builds call it as their reference, so they depend on its options.
 
 use std::io::Write;
 use std::sync::Arc;
