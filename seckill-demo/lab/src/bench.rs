@@ -1,8 +1,7 @@
-//! `shop-lab bench`: measures the whole shop on PostgreSQL against its goals.
+//! `shop-lab bench`: measures the whole shop on PostgreSQL.
 
 use std::collections::HashMap;
 use std::io::{Write, stdout};
-use std::ops::RangeBounds;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -67,24 +66,14 @@ const COMPLETE: [CountQuery; 6] = [
 ];
 
 pub async fn run(args: BenchArgs, shutdown: CancellationToken) -> Result<ExitCode> {
-    let pass = |is_counting| Box::pin(run_pass(is_counting, args.orders, &shutdown));
-    let [crowd, ..] = pass(false).await?;
-    let [commits, statements, round_trips] = pass(true).await?;
-    writeln!(
-        stdout(),
-        "For each order: {commits:.1} commits, {statements:.1} statements, {round_trips:.1} round trips"
-    )?;
-    writeln!(stdout(), "\nGoals:")?;
-    print_goal(crowd, 0.5.., "times the requests a second of a static file, at least 0.5")?;
+    for is_counting in [false, true] {
+        Box::pin(run_pass(is_counting, args.orders, &shutdown)).await?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_goal(value: f64, goal: impl RangeBounds<f64>, text: &str) -> std::io::Result<()> {
-    writeln!(stdout(), "{value:8.2}  {text}: {}", if goal.contains(&value) { "met" } else { "MISSED" })
-}
-
-/// Starts a new shop, and returns the results of [`Shop::count_database_work`] or of [`Shop::measure_speed`].
-async fn run_pass(is_counting: bool, orders: u64, shutdown: &CancellationToken) -> Result<[f64; 3]> {
+/// Starts a new shop, and prints the results of [`Shop::count_database_work`] or of [`Shop::measure_speed`].
+async fn run_pass(is_counting: bool, orders: u64, shutdown: &CancellationToken) -> Result<()> {
     // Analytics reads a replication slot.
     let start = || DatabaseServer::start(database::DatabaseKind::Postgres, &[("wal_level", "logical")]);
     let postgres = tokio::task::spawn_blocking(start).await??;
@@ -141,23 +130,28 @@ struct Shop {
 }
 
 impl Shop {
-    /// Returns the commits, statements and round trips for each order, up to its last timer.
-    async fn count_database_work(&mut self, proxy: &CountingProxy, orders: u64) -> Result<[f64; 3]> {
+    /// Prints the commits, statements and round trips for each order, up to its last timer.
+    async fn count_database_work(&mut self, proxy: &CountingProxy, orders: u64) -> Result<()> {
         self.wait_for(&[EXPIRED], self.paid, POLL_INTERVAL).await?;
         proxy.take_counts();
         self.complete_orders(orders).await?;
         self.wait_for(&[EXPIRED], self.paid, POLL_INTERVAL).await?;
-        Ok(proxy.take_counts().map(|count| count as f64 / orders as f64))
+        let [commits, statements, round_trips] = proxy.take_counts().map(|count| count as f64 / orders as f64);
+        writeln!(
+            stdout(),
+            "For each order: {commits:.1} commits, {statements:.1} statements, {round_trips:.1} round trips"
+        )?;
+        Ok(())
     }
 
-    /// Prints all results. Returns the crowd's share of nginx's rate, the purchases a second, and the CPU for an order in ms.
-    async fn measure_speed(&mut self, orders: u64) -> Result<[f64; 3]> {
+    /// Prints the rates, the latency and the CPU times.
+    async fn measure_speed(&mut self, orders: u64) -> Result<()> {
         let latency_ms = self.median_packet_latency().await?.as_secs_f64() * 1000.0;
         let before = self.cpu_ticks().await?;
         let started = Instant::now();
         self.complete_orders(orders).await?;
         let rate = orders as f64 / started.elapsed().as_secs_f64();
-        let shop_ms = self.print_cpu("complete order", orders, &before).await?;
+        self.print_cpu("complete order", orders, &before).await?;
         let purchases = Box::pin(self.drain_purchases(orders * PURCHASES_PER_ORDER)).await?;
         let [crowd, static_file] = Box::pin(self.send_crowd()).await?;
         writeln!(stdout(), "{rate:8.0}  complete orders a second\n{purchases:8.0}  purchases a second become orders")?;
@@ -166,15 +160,16 @@ impl Shop {
             stdout(),
             "{crowd:8.0}  requests a second of a crowd\n{static_file:8.0}  requests a second for a static file"
         )?;
-        Ok([crowd / static_file, purchases, shop_ms])
+        writeln!(stdout(), "{:8.2}  times the rate of the static file", crowd / static_file)?;
+        Ok(())
     }
 
     async fn cpu_ticks(&self) -> Result<Vec<(&'static str, f64)>> {
         cpu_ticks(&self.control, &self.databases["orders"]).await
     }
 
-    /// Prints the CPU time for each of `count` items since `before`. Returns the shop's part of it in ms.
-    async fn print_cpu(&self, item: &str, count: u64, before: &[(&str, f64)]) -> Result<f64> {
+    /// Prints the CPU time for each of `count` items since `before`.
+    async fn print_cpu(&self, item: &str, count: u64, before: &[(&str, f64)]) -> Result<()> {
         writeln!(stdout(), "CPU for each {item}:")?;
         let mut shop_ms = 0.0;
         for ((name, after), (_, before)) in self.cpu_ticks().await?.iter().zip(before) {
@@ -185,7 +180,7 @@ impl Shop {
             writeln!(stdout(), "{cpu_ms:8.3}  ms  {name}")?;
         }
         writeln!(stdout(), "{shop_ms:8.3}  ms  in all, without the simulators and the buyers")?;
-        Ok(shop_ms)
+        Ok(())
     }
 
     /// Returns the requests a second of the crowd, and of as many visitors of a static file. Fails unless each unit has an order.

@@ -3,15 +3,15 @@
 //! It has one thread and raw pipelined connections, because it shares the machine with the broker. The warm-up and the time
 //! after the end are not counted. This crate starts no server: `mq-lab bench` does.
 //!
-//! All benchmarks of the workspace measure and report with `statistics`, `histogram`, `usage`, `table` and `goals`.
+//! All benchmarks of the workspace measure and report with `statistics`, `histogram`, `usage`, `table` and `measurement`.
 
 mod connection;
 mod counters;
 mod frames;
-pub mod goals;
 mod grpc;
 pub mod histogram;
 mod latency;
+pub mod measurement;
 pub mod options;
 mod pacer;
 mod pop;

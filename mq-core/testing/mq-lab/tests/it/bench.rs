@@ -7,7 +7,7 @@ use mq_testkit::process::{mq_binary, workspace_binary};
 /// The laboratory's brokers have log files of 1 GiB, which take seconds to reserve in memory.
 const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
 
-/// Returns what a benchmark prints.
+/// Returns what a benchmark prints. It must succeed, and remove its files.
 fn run_bench(line: &str) -> String {
     let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
     let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
@@ -20,36 +20,39 @@ fn run_bench(line: &str) -> String {
         .stderr(Stdio::inherit())
         .output()
         .expect("it starts");
+    assert!(output.status.success(), "the benchmark ended with {}", output.status);
+    assert_eq!(directory.path().read_dir().expect("readable").count(), 0, "the benchmark has left files");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[test]
-fn commit_order_is_measured_against_its_goals() {
+fn commit_order_is_measured() {
     let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --warmup 0 --workers 4");
-    assert_eq!(table.matches("at least").count(), 3, "{table}");
+    assert_eq!(table.matches(" beside ").count(), 3, "{table}");
 }
 
 #[test]
 fn outbox_is_judged_beside_a_polled_one() {
     let table = run_bench("txn --only outbox --runs 1 --seconds 2 --warmup 0 --workers 4");
-    assert_eq!(table.matches(" met").count(), 3, "{table}");
+    assert_eq!(table.matches(" beside a polled outbox").count(), 4, "{table}");
 }
 
 #[test]
-fn relay_is_measured_against_its_goals() {
+fn relay_is_measured() {
     let table = run_bench("languages --only relay --runs 1 --seconds 1 --backlog 500 --dead-rows 1000");
-    assert_eq!(table.matches(" met").count(), 2, "{table}");
+    assert_eq!(table.matches("two idle relays").count(), 2, "{table}");
+    assert_eq!(table.matches(" beside a fresh table").count(), 1, "{table}");
 }
 
 #[test]
-fn inbox_is_measured_against_its_goals() {
+fn inbox_is_measured() {
     let table = run_bench("inbox --only postgres --runs 1 --seconds 1 --backlog 100000");
-    assert_eq!(table.matches(" met").count(), 3, "{table}");
+    assert_eq!(table.matches(" beside `on`").count(), 4, "{table}");
 }
 
 #[test]
 fn expiry_under_load_is_judged() {
     let table =
         run_bench("expiry --only rate --engine postgres --runs 1 --seconds 1 --backlog 100000 --full-rows 200000");
-    assert_eq!(table.matches(" met").count(), 2, "{table}");
+    assert_eq!(table.matches("rows that expire").count(), 2, "{table}");
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use mq_bench::goals::{Measurement, table};
+use mq_bench::measurement::{Measurement, table};
 use mq_bench::options::LoadOptions;
 use mq_bench::statistics::SamplesByMetric;
 use mq_bench::usage::with_peak_memory;

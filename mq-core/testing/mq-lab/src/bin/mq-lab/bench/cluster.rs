@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
-use mq_bench::goals::{Goal, Measurement, print_and_check};
+use mq_bench::measurement::{Measurement, print_table};
 use mq_bench::statistics::{maximum, median};
 use mq_lab::group::apache::ApacheGroup;
 use mq_lab::group::senders::{JavaProducerOptions, JavaProducerProcess, RustProducerThread, SenderHandle, outages};
@@ -67,16 +67,17 @@ pub(crate) fn compare(options: &ClusterBenchOptions) -> Result<()> {
     let p50 = |seconds: &[f64]| median(seconds.iter().copied());
     let max = |seconds: &[f64]| maximum(seconds.iter().copied());
     let java = "killed master: seconds without a successful send of the Java client";
-    print_and_check(&[
+    print_table(&[
         Measurement::new("killed master: seconds without a successful send of our client, p50", p50(&ours.our_client)),
         Measurement::new("killed master: seconds without a successful send of our client, max", max(&ours.our_client)),
         Measurement::new(format!("{java}, p50, beside Apache's"), p50(&ours.java)).with_reference(p50(&apache.java)),
         Measurement::new(format!("{java}, max, beside Apache's"), max(&ours.java)).with_reference(max(&apache.java)),
-        Measurement::new(format!("acknowledged messages that {} kills have lost", options.kills), lost as f64)
-            .with_goal(Goal::AtMost(0.0)),
+        Measurement::new(format!("acknowledged messages that {} kills have lost", options.kills), lost as f64),
         Measurement::new("sends a second to three replicas, beside Apache's in controller mode", our_rate)
             .with_reference(apache_rate),
-    ])
+    ])?;
+    ensure!(lost == 0, "{lost} acknowledged messages were lost");
+    Ok(())
 }
 
 fn rate(master: SocketAddr, warmup: f64, options: &ClusterBenchOptions) -> Result<f64> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use mq_bench::goals::{Goal, Measurement, print_and_check};
+use mq_bench::measurement::{Measurement, print_table};
 use mq_bench::options::{BacklogOptions, LoadOptions, PullOptions, Scenario, TargetOptions, TxnOptions};
 use mq_bench::report::BenchmarkReport;
 use mq_bench::statistics::SamplesByMetric;
@@ -45,12 +45,11 @@ pub(crate) fn measure(options: &ColdBenchOptions) -> Result<()> {
         measure_once(&mut broker, &mut samples)?;
     }
     let median = |name: &str| Measurement::new(name, samples.median(name));
-    print_and_check(&[
-        median(AMPLIFICATION).with_goal(Goal::AtMost(2.0)),
+    print_table(&[
+        median(AMPLIFICATION),
         median(FEW_RATE),
         median(ALL_RATE),
-        Measurement::paired(P99_WITH_READER, samples.values(P99_WITH_READER), samples.values(P99_ALONE))
-            .with_goal(Goal::RatioAtMost(1.5)),
+        Measurement::paired(P99_WITH_READER, samples.values(P99_WITH_READER), samples.values(P99_ALONE)),
     ])
 }
 

@@ -35,16 +35,16 @@ enum BenchSubcommand {
     TxnService(txn::service::TxnServiceBenchOptions),
     /// Measures how fast the SDK's consumer drains a backlog into each database, and how soon a commit has its effect.
     Inbox(inbox::InboxBenchOptions),
-    /// Measures what an inbox row costs to store and to delete, and a consumer's rate while rows expire, with their goals.
+    /// Measures what an inbox row costs to store and to delete, and a consumer's rate while rows expire.
     Expiry(expiry::ExpiryBenchOptions),
     /// Runs the consumer that `inbox` and `expiry` measure.
     #[command(hide = true)]
     InboxService(inbox::service::InboxServiceBenchOptions),
-    /// Measures a Python and a Spring service beside Apache's producer, the relay alone, and the libraries' consumers, with their goals.
+    /// Measures a Python and a Spring service beside Apache's producer, the relay alone, and the libraries' consumers.
     Languages(languages::LanguagesBenchOptions),
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
-    /// Measures several brokers: their CPU time, forwarding, an add, a drain and a dead broker, with their goals.
+    /// Measures several brokers: their CPU time, forwarding, an add and a drain, and the inputs of the capacity page.
     Names(names::NamesBenchOptions),
 }
 

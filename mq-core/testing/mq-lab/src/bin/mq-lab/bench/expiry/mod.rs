@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
-use mq_bench::goals::print_and_check;
+use mq_bench::measurement::print_table;
 use tokio::process::Command;
 
 use self::database::InboxDatabase;
@@ -76,7 +76,7 @@ pub(crate) async fn compare(options: &ExpiryBenchOptions) -> Result<()> {
             measurements.extend(Box::pin(rate::measure(&bench, engine)).await?);
         }
     }
-    print_and_check(&measurements)
+    print_table(&measurements)
 }
 
 struct ExpiryBench<'a> {

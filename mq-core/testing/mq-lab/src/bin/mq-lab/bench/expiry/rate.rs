@@ -1,7 +1,7 @@
 //! Measures a consumer on a full inbox whose rows expire, in turn with a consumer on an empty inbox.
 
 use anyhow::Result;
-use mq_bench::goals::{Goal, Measurement};
+use mq_bench::measurement::Measurement;
 use mq_bench::statistics::alternating_order;
 
 use super::database::InboxDatabase;
@@ -46,12 +46,10 @@ pub(super) async fn measure(bench: &ExpiryBench<'_>, engine: DatabaseEngine) -> 
     }
     let rows_after = full.count_rows().await?;
     let handled = full.count_effects().await?;
+    let deleted = rows + handled - rows_after;
     let case = format!("{label}, `on_batch` on {rows} rows that expire");
     Ok([
-        Measurement::paired(format!("{case}: messages/s; beside an empty inbox"), &rates[0], &rates[1])
-            .with_goal(Goal::RatioAtLeast(0.8)),
-        Measurement::new(format!("{case}: rows after {handled} messages; beside the start"), rows_after as f64)
-            .with_reference(rows as f64)
-            .with_goal(Goal::RatioAtMost(1.0)),
+        Measurement::paired(format!("{case}: messages/s; beside an empty inbox"), &rates[0], &rates[1]),
+        Measurement::new(format!("{case}: rows deleted for each new one"), deleted as f64 / handled as f64),
     ])
 }

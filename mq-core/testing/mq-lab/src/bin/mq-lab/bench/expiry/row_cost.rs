@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use mq_bench::goals::Measurement;
+use mq_bench::measurement::Measurement;
 use mq_bench::usage::cpu_with_children;
 use mq_testkit::relay::RelayProcess;
 use tokio::time::{Instant, sleep};

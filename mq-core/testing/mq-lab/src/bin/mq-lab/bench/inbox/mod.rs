@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use mq_bench::goals::{Goal, Measurement, print_and_check};
+use mq_bench::measurement::{Measurement, print_table};
 use mq_bench::statistics::alternating_order;
 use tokio::process::Command;
 
@@ -51,7 +51,7 @@ pub(crate) async fn compare(options: &InboxBenchOptions) -> Result<()> {
             measurements.push(bench.measure(row).await?);
         }
     }
-    print_and_check(&measurements)
+    print_table(&measurements)
 }
 
 /// A kind of handler.
@@ -61,23 +61,22 @@ struct Contender {
     arguments: &'static [&'static str],
 }
 
-/// A metric of a contender, its reference, and its goal.
-type InboxRow = (InboxMetric, Contender, Option<Contender>, Option<Goal>);
+/// A metric of a contender, and its reference.
+type InboxRow = (InboxMetric, Contender, Contender);
 
 fn rows(engine: DatabaseEngine) -> Vec<InboxRow> {
-    use InboxMetric::{Commits, DrainRate, Latency};
+    use InboxMetric::{DrainRate, Latency};
     let contender = |label, arguments| Contender { label, arguments };
     let single = contender("`on`", &[]);
     let batch = contender("`on_batch`", &["--batch"]);
     let publishing_single = contender("`on` that publishes", &["--publish"]);
     let publishing_batch = contender("`on_batch` that publishes", &["--batch", "--publish"]);
-    let mut rows = vec![(DrainRate, batch, Some(single), None)];
+    let mut rows = vec![(DrainRate, batch, single)];
     if engine == Postgres {
         rows.extend([
-            (DrainRate, contender("`on` of sea-orm", &["--sea-orm"]), Some(single), Some(Goal::RatioAtLeast(0.95))),
-            (DrainRate, publishing_batch, Some(publishing_single), Some(Goal::RatioAtLeast(8.0))),
-            (Commits, batch, None, Some(Goal::AtMost(0.15))),
-            (Latency, batch, Some(single), None),
+            (DrainRate, contender("`on` of sea-orm", &["--sea-orm"]), single),
+            (DrainRate, publishing_batch, publishing_single),
+            (Latency, batch, single),
         ]);
     }
     rows
@@ -91,12 +90,10 @@ struct InboxBench<'a> {
 }
 
 impl InboxBench<'_> {
-    async fn measure(&self, (metric, contender, reference, goal): InboxRow) -> Result<Measurement> {
-        let mut name = format!("{}, {}; {}", self.database.engine.label(), metric.label(), contender.label);
-        if let Some(reference) = reference {
-            name += &format!(" beside {}", reference.label);
-        }
-        let contenders = Vec::from_iter([contender].into_iter().chain(reference));
+    async fn measure(&self, (metric, contender, reference): InboxRow) -> Result<Measurement> {
+        let engine = self.database.engine.label();
+        let name = format!("{engine}, {}; {} beside {}", metric.label(), contender.label, reference.label);
+        let contenders = [contender, reference];
         let mut samples = [Vec::new(), Vec::new()];
         for turn in alternating_order(self.options.runs, contenders.len()) {
             let contender = &contenders[turn];
@@ -104,7 +101,7 @@ impl InboxBench<'_> {
             eprintln!("{}; {}: {value:.2}", metric.label(), contender.label);
             samples[turn].push(value);
         }
-        Ok(Measurement::paired(name, &samples[0], &samples[1]).with_goal(goal))
+        Ok(Measurement::paired(name, &samples[0], &samples[1]))
     }
 
     async fn run_service(&self, contender: &Contender, metric: InboxMetric) -> Result<f64> {

@@ -23,9 +23,10 @@ use crate::bench::txn::pacer::OrderPacer;
 pub(crate) const BACKLOG_TOPIC: &str = "BACKLOG";
 /// Nobody consumes what the handlers publish.
 const EFFECTS_TOPIC: &str = "EFFECTS";
-const LINGER: Duration = Duration::from_millis(20);
 /// The pool has a connection for each handler of the SDK's default concurrency, and one that they leave free.
 const CONNECTIONS: u32 = 21;
+/// The load while the latency is measured.
+const ORDERS_PER_SECOND: u64 = 200;
 /// With several writers, a slow commit does not delay the next order.
 const WRITERS: usize = 8;
 /// The pools open their connections in this time.
@@ -36,8 +37,6 @@ const CLEANUP_INTERVAL: Duration = Duration::from_millis(250);
 const SELECT_LATENCIES_MS: &str = "
     SELECT 1000 * date_part('epoch', pg_xact_commit_timestamp(effects.xmin) - pg_xact_commit_timestamp(orders.xmin))
     FROM orders, effects WHERE effects.id = orders.id AND orders.id > $1";
-const SELECT_COMMITS_PER_MESSAGE: &str =
-    "SELECT count(DISTINCT xmin::text)::float8 / count(*) FROM effects WHERE id > $1 HAVING count(*) > 0";
 
 #[derive(Clone, Copy, ValueEnum)]
 pub(super) enum InboxMetric {
@@ -45,8 +44,6 @@ pub(super) enum InboxMetric {
     DrainRate,
     /// The median of the milliseconds from an order's commit to the commit of its effect. It needs PostgreSQL.
     Latency,
-    /// The consumer's commits for each message under a steady load, with a linger time. It needs PostgreSQL.
-    Commits,
 }
 
 impl InboxMetric {
@@ -54,7 +51,6 @@ impl InboxMetric {
         match self {
             Self::DrainRate => "backlog: messages/s",
             Self::Latency => "200/s: commit to effect, p50 ms",
-            Self::Commits => "500/s, linger of 20 ms: commits per message",
         }
     }
 }
@@ -104,7 +100,7 @@ pub(crate) async fn run(options: &InboxServiceBenchOptions) -> Result<()> {
 async fn run_on<D: OrderDatabase>(options: &InboxServiceBenchOptions) -> Result<f64> {
     let topic = match options.metric {
         InboxMetric::DrainRate => BACKLOG_TOPIC,
-        InboxMetric::Latency | InboxMetric::Commits => options.group.as_str(),
+        InboxMetric::Latency => options.group.as_str(),
     };
     Box::pin(create_topics(&options.name_servers, &[topic, EFFECTS_TOPIC], QUEUES as u32)).await?;
     if options.sea_orm {
@@ -134,10 +130,7 @@ fn build_consumer<D: OrderDatabase>(
     topic: &str,
     options: &InboxServiceBenchOptions,
 ) -> Consumer<Inbox<D>> {
-    let mut consumer = Consumer::builder(&options.name_servers).group(&options.group).inbox(inbox);
-    if matches!(options.metric, InboxMetric::Commits) {
-        consumer = consumer.linger(LINGER);
-    }
+    let consumer = Consumer::builder(&options.name_servers).group(&options.group).inbox(inbox);
     let publishes = options.publish;
     if options.batch {
         consumer.on_batch(topic, async move |tx, orders: Vec<Msg<i64>>| handle(tx, orders, publishes).await)
@@ -191,8 +184,7 @@ async fn measure<D: Database>(
                 },
                 None => drain_rate(&counters, options).await,
             },
-            InboxMetric::Latency => Box::pin(at_fixed_rate(&counters, options, 200, SELECT_LATENCIES_MS)).await,
-            InboxMetric::Commits => Box::pin(at_fixed_rate(&counters, options, 500, SELECT_COMMITS_PER_MESSAGE)).await,
+            InboxMetric::Latency => Box::pin(median_latency_ms(&counters, options)).await,
         });
     };
     Box::pin(consumer.run_until(measurement)).await?;
@@ -205,13 +197,8 @@ async fn drain_rate(counters: &ConsumerCounters, options: &InboxServiceBenchOpti
     Ok(rate)
 }
 
-/// Places `rate` orders a second, and returns the median of what `query` selects for those after the warm-up.
-async fn at_fixed_rate(
-    counters: &ConsumerCounters,
-    options: &InboxServiceBenchOptions,
-    rate: u64,
-    query: &'static str,
-) -> Result<f64> {
+/// Places orders at a fixed rate, and returns the median latency of those after the warm-up.
+async fn median_latency_ms(counters: &ConsumerCounters, options: &InboxServiceBenchOptions) -> Result<f64> {
     let topic = options.group.as_str();
     let database = PgPool::connect(&options.database).await?;
     let builder = TxnProducer::builder(&options.name_servers).group(format!("{topic}_writers")).topics([topic]);
@@ -222,14 +209,14 @@ async fn at_fixed_rate(
 
     let began = Instant::now();
     let end = began + Duration::from_secs_f64(WARMUP_SECONDS + options.seconds);
-    let pacer = Arc::new(OrderPacer::new(1, rate, began, end));
+    let pacer = Arc::new(OrderPacer::new(1, ORDERS_PER_SECOND, began, end));
     let writers: JoinSet<_> = (0..WRITERS).map(|_| run_writer(txn.clone(), topic.to_owned(), pacer.clone())).collect();
     let orders = writers.join_all().await.into_iter().sum::<Result<u64>>()?;
     wait_until_handled(counters, 1 + orders).await?;
     txn.shutdown().await;
 
-    let warmup_orders = (WARMUP_SECONDS * rate as f64) as i64;
-    let values: Vec<f64> = sqlx::query_scalar(query).bind(warmup_orders).fetch_all(&database).await?;
+    let warmup_orders = (WARMUP_SECONDS * ORDERS_PER_SECOND as f64) as i64;
+    let values: Vec<f64> = sqlx::query_scalar(SELECT_LATENCIES_MS).bind(warmup_orders).fetch_all(&database).await?;
     Ok(median(values))
 }
 

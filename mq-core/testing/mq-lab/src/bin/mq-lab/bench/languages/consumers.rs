@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use mq_bench::goals::Measurement;
+use mq_bench::measurement::Measurement;
 use mq_bench::statistics::{SamplesByMetric, alternating_order};
 use mq_bench::usage;
 use mq_client::{Message, Producer};

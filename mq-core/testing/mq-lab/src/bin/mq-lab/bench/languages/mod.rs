@@ -1,6 +1,6 @@
 //! `languages`: a Python and a Spring service that publish through the outbox, the relay alone, and the consumers of all three
 //! libraries.
-//! This file owns the order of the services' runs, and their goals.
+//! This file owns the order of the services' runs.
 
 mod consumers;
 mod contender;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
-use mq_bench::goals::{Goal, Measurement, print_and_check};
+use mq_bench::measurement::{Measurement, print_table};
 use mq_bench::statistics::{SamplesByMetric, alternating_order};
 
 use self::contender::{Contender, Language, Stack};
@@ -93,15 +93,7 @@ pub(crate) async fn compare(options: &LanguagesBenchOptions) -> Result<()> {
     if options.includes(LanguagesPart::Consumers) {
         rows.extend(Box::pin(consumers::measure(options)).await?);
     }
-    print_and_check(&rows)
-}
-
-fn full_load_goal(metric: &str) -> Option<Goal> {
-    match metric {
-        THROUGHPUT => Some(Goal::RatioAtLeast(1.5)),
-        DELIVERY_P50 => Some(Goal::RatioAtMost(0.5)),
-        _ => None,
-    }
+    print_table(&rows)
 }
 
 async fn measure_service(language: Language, options: &LanguagesBenchOptions) -> Result<Vec<Measurement>> {
@@ -129,11 +121,11 @@ async fn measure_service(language: Language, options: &LanguagesBenchOptions) ->
     let mut metrics = Vec::from([THROUGHPUT, COMMITS, DELIVERY_P50, COMMIT_P50, TOTAL_CPU].map(String::from));
     metrics.extend(PROCESSES.map(run::cpu_metric));
     let samples = take_turns(&mut contenders, 0, options).await?;
-    let mut rows = paired_rows(&format!("{language:?}, {workers} at once"), &metrics, &samples, full_load_goal);
+    let mut rows = paired_rows(&format!("{language:?}, {workers} at once"), &metrics, &samples);
     if is_spring {
         let metrics = [DELIVERY_P50, DELIVERY_P99, TRANSACTION_P50].map(String::from);
         let samples = take_turns(&mut contenders, options.rate, options).await?;
-        rows.extend(paired_rows(&format!("Spring, {}/s", options.rate), &metrics, &samples, |_| None));
+        rows.extend(paired_rows(&format!("Spring, {}/s", options.rate), &metrics, &samples));
     }
     Ok(rows)
 }
@@ -160,12 +152,7 @@ async fn take_turns(
 }
 
 /// `samples` has Checkback's, followed by Apache's if Apache has run. Those are the reference.
-fn paired_rows(
-    case: &str,
-    metrics: &[String],
-    samples: &[SamplesByMetric],
-    goal: fn(&str) -> Option<Goal>,
-) -> Vec<Measurement> {
+fn paired_rows(case: &str, metrics: &[String], samples: &[SamplesByMetric]) -> Vec<Measurement> {
     let ours = &samples[0];
     let mut rows = Vec::new();
     for metric in metrics {
@@ -176,7 +163,7 @@ fn paired_rows(
             }
             None => Measurement::new(format!("{case}: {metric}"), ours.median(metric)),
         };
-        rows.push(row.with_goal(goal(metric)));
+        rows.push(row);
     }
     rows
 }

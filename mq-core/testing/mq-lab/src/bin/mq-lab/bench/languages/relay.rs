@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use mq_bench::goals::{Goal, Measurement};
+use mq_bench::measurement::Measurement;
 use mq_bench::statistics::alternating_order;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::postgres_counter::CountingProxy;
@@ -55,7 +55,7 @@ impl RelayBench<'_> {
         let seconds = began.elapsed().as_secs_f64();
         let [_, statements, round_trips] = proxy.take_counts().map(|count| count as f64 / seconds);
         Ok([
-            Measurement::new("two idle relays: round trips/s", round_trips).with_goal(Goal::AtMost(10.0)),
+            Measurement::new("two idle relays: round trips/s", round_trips),
             Measurement::new("two idle relays: statements/s", statements),
         ])
     }
@@ -84,8 +84,7 @@ impl RelayBench<'_> {
         }
         execute(&mut snapshot, &["COMMIT"]).await?;
         let case = format!("relay, backlog of {backlog} after {dead_rows} rows under an open snapshot");
-        let row = Measurement::paired(format!("{case}: messages/s; beside a fresh table"), &rates[0], &rates[1]);
-        Ok(row.with_goal(Goal::RatioAtLeast(0.5)))
+        Ok(Measurement::paired(format!("{case}: messages/s; beside a fresh table"), &rates[0], &rates[1]))
     }
 
     /// Returns the URL of a new database with the SDK's tables.

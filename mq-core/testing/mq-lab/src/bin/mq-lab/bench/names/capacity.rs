@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use mq_bench::goals::Measurement;
+use mq_bench::measurement::Measurement;
 use mq_bench::options::TargetOptions;
 use mq_bench::statistics::maximum;
 use mq_bench::usage;

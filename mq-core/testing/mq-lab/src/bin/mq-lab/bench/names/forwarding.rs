@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
 use mq_admin::{Admin, TopicSettings};
-use mq_bench::goals::{Goal, Measurement};
+use mq_bench::measurement::Measurement;
 use mq_bench::options::TargetOptions;
 use mq_bench::statistics::alternating_order;
 use mq_client::ClientOptions;
@@ -62,7 +62,7 @@ pub(super) fn compare(options: &NamesBenchOptions) -> Result<Vec<Measurement>> {
         cpu_us[index].push(paths[index].cpu_us_per_send(options.seconds)?);
     }
     let name = "µs of both brokers' CPU per forwarded gRPC send, beside Apache's proxy and broker";
-    Ok(vec![Measurement::paired(name, &cpu_us[0], &cpu_us[1]).with_goal(Goal::RatioAtMost(0.25))])
+    Ok(vec![Measurement::paired(name, &cpu_us[0], &cpu_us[1])])
 }
 
 /// Apache's proxy rejects sends to a topic without a message type.

@@ -19,7 +19,6 @@ use super::TOPIC;
 use crate::bench::scenarios::LOAD;
 use crate::bench::txn::pacer::OrderPacer;
 
-pub(super) const UNLIMITED_RATE: u64 = 0;
 const PRODUCER_GROUP: &str = "bench-producers";
 const WORKERS: u32 = 64;
 const ORDER_KEYS: u64 = 100;

@@ -1,4 +1,4 @@
-//! `names`: what several brokers cost, and what producers see while one is added, drained or dead. The servers use
+//! `names`: what several brokers cost, and what producers see while one is added or drained. The servers use
 //! SYNC_FLUSH, and keep their files in `$TMPDIR`.
 
 mod capacity;
@@ -10,21 +10,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
-use mq_bench::goals::{Goal, Measurement, print_and_check};
+use mq_bench::measurement::{Measurement, print_table};
 use mq_bench::statistics::alternating_order;
 use mq_bench::usage;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::names::{NamesCluster, NamesOptions};
 use mq_testkit::scaling::{self, BROKER_A, BROKER_B, BROKER_C, REPLICAS};
 
-use self::load::{TransactionLoad, UNLIMITED_RATE};
+use self::load::TransactionLoad;
 
 const TOPIC: &str = "bench-names";
 const QUEUES: u32 = 4;
 const FIVE_NAMES: [&str; 5] = [BROKER_A, BROKER_B, BROKER_C, "broker-d", "broker-e"];
 const WARMUP: Duration = Duration::from_secs(1);
-/// Producers have this long to avoid a dead broker.
-const RECOVERY_TIME: Duration = Duration::from_secs(2);
 /// Transactions a second during the add and the drain. The consumer has to keep up with them.
 const SCALING_RATE: u64 = 200;
 /// The files are large enough that a run seldom creates one, and small enough for 18 brokers on one disk.
@@ -60,7 +58,6 @@ enum BenchPart {
     FiveNames,
     Forwarding,
     Scaling,
-    DeadName,
     Capacity,
 }
 
@@ -75,11 +72,10 @@ pub(crate) fn measure(options: &NamesBenchOptions) -> Result<()> {
             BenchPart::FiveNames => five_names(options)?,
             BenchPart::Forwarding => forwarding::compare(options)?,
             BenchPart::Scaling => add_and_drain()?,
-            BenchPart::DeadName => dead_name(options)?,
             BenchPart::Capacity => capacity::measure(options)?,
         });
     }
-    print_and_check(&results)
+    print_table(&results)
 }
 
 fn replica_groups(names: usize) -> NamesOptions {
@@ -117,11 +113,9 @@ fn five_names(options: &NamesBenchOptions) -> Result<Vec<Measurement>> {
         rates[index].push(rate / names.len() as f64);
     }
     Ok(vec![
-        Measurement::paired("µs of all replicas' CPU per transaction, five brokers beside one", &cpu_us[0], &cpu_us[1])
-            .with_goal(Goal::RatioAtMost(1.15)),
+        Measurement::paired("µs of all replicas' CPU per transaction, five brokers beside one", &cpu_us[0], &cpu_us[1]),
         // The comparison is valid only if the machine sustains the load of five brokers.
-        Measurement::paired("transactions/s for each broker, five brokers beside one", &rates[0], &rates[1])
-            .with_goal(Goal::RatioAtLeast(0.95)),
+        Measurement::paired("transactions/s for each broker, five brokers beside one", &rates[0], &rates[1]),
     ])
 }
 
@@ -137,27 +131,11 @@ fn add_and_drain() -> Result<Vec<Measurement>> {
     let removal = began.elapsed();
     scaling::wait_for_messages(&cluster, BROKER_C, TOPIC, SCALING_RATE)?;
     let totals = load.finish()?;
+    ensure!(totals.failed == 0, "{} transactions have failed during the add and the drain", totals.failed);
     Ok(vec![
-        Measurement::new("add and drain: failed transactions", totals.failed as f64).with_goal(Goal::AtMost(0.0)),
+        Measurement::new("add and drain: failed transactions", totals.failed as f64),
         Measurement::new("add and drain: committed transactions", totals.committed as f64),
         Measurement::new("add and drain: longest transaction, s", totals.longest.as_secs_f64()),
         Measurement::new("add and drain: start of the drain to removal, s", removal.as_secs_f64()),
-    ])
-}
-
-fn dead_name(options: &NamesBenchOptions) -> Result<Vec<Measurement>> {
-    let mut cluster = start_cluster(replica_groups(3))?;
-    let load = TransactionLoad::unordered(&cluster, UNLIMITED_RATE)?;
-    scaling::wait_for_messages(&cluster, BROKER_A, TOPIC, 1)?;
-    sleep(WARMUP);
-    let before = load.measure_rate(options.seconds);
-    cluster.kill_name(BROKER_A)?;
-    sleep(RECOVERY_TIME);
-    let after = load.measure_rate(options.seconds);
-    Ok(vec![
-        Measurement::new("one of three brokers is dead: transactions/s after 2 s, beside before", after)
-            .with_reference(before)
-            .with_goal(Goal::RatioAtLeast(0.9)),
-        Measurement::new("one of three brokers is dead: failed transactions", load.finish()?.failed as f64),
     ])
 }

@@ -43,8 +43,6 @@ pub(super) enum PublishMode {
     NoMessage,
     /// The SDK's `begin_with`.
     BeginWith,
-    /// The SDK's `begin_with` through sea-orm. It needs PostgreSQL, and runs one INSERT.
-    SeaOrm,
     /// The SDK's `begin`, and `publish` after the statements.
     BeginThenPublish,
     /// The SDK's `begin`, and `publish` after the statements with the account as the order key.
@@ -79,7 +77,6 @@ impl PublishMode {
         match self {
             Self::NoMessage => "no message",
             Self::BeginWith => "`begin_with`",
-            Self::SeaOrm => "`begin_with` of sea-orm",
             Self::BeginThenPublish => "`begin` + `publish`",
             Self::InCommitOrder => "`in_commit_order`",
             Self::CallerTransaction => "the caller's transaction",

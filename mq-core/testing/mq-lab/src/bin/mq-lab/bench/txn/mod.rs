@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
-use mq_bench::goals::print_and_check;
+use mq_bench::measurement::print_table;
 
 use self::table::{ComparisonRow, TxnTable};
 
@@ -69,5 +69,5 @@ pub(crate) async fn compare(options: &TxnBenchOptions) -> Result<()> {
     if options.includes(TxnTable::CommitOrder) {
         measurements.push(Box::pin(ordered_consumer::measure(options)).await?);
     }
-    print_and_check(&measurements)
+    print_table(&measurements)
 }

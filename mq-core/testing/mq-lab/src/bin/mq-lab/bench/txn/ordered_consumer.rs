@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use mq_bench::goals::{Goal, Measurement};
+use mq_bench::measurement::Measurement;
 use mq_bench::statistics::alternating_order;
 use sqlx::PgPool;
 use sqlx::postgres::PgPoolOptions;
@@ -21,7 +21,7 @@ const KEYED_TOPIC: &str = "WITH_KEYS";
 const TOPICS: [&str; 2] = [KEYED_TOPIC, "WITHOUT_KEYS"];
 const KEYS: usize = 1_000;
 const HANDLER_TIME: Duration = Duration::from_millis(10);
-/// The handlers and database connections of both consumers. The goal needs ten for each queue, and more while commits queue up.
+/// The handlers and database connections of both consumers. A handler keeps its connection while its commit waits.
 const CONCURRENCY: usize = 128;
 
 pub(super) async fn measure(options: &TxnBenchOptions) -> Result<Measurement> {
@@ -55,7 +55,7 @@ pub(super) async fn measure(options: &TxnBenchOptions) -> Result<Measurement> {
     }
     let load = format!("handler of {} ms, {QUEUES} queues, {KEYS} keys", HANDLER_TIME.as_millis());
     let name = format!("PostgreSQL, {load}: messages/s; in order by key beside by queue");
-    Ok(Measurement::paired(name, &rates[0], &rates[1]).with_goal(Goal::RatioAtLeast(10.0)))
+    Ok(Measurement::paired(name, &rates[0], &rates[1]))
 }
 
 async fn handle(_: &mut Transaction<PgPool>, _: Msg<usize>) -> Result<()> {

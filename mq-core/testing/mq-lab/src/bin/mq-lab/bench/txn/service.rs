@@ -10,7 +10,6 @@ use clap::Args;
 use futures_util::future::try_join_all;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use sea_orm::DatabaseConnection;
 use sqlx::{MySqlPool, PgPool, SqlitePool};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet};
@@ -19,7 +18,7 @@ use txn_sdk::{Database, Message, Transaction, TxnProducer};
 
 use super::TOPIC;
 use super::case::{ACCOUNTS, PublishMode, Workload};
-use super::database::{OrderDatabase, RELAY_ROWS, execute_with_sea_orm};
+use super::database::{OrderDatabase, RELAY_ROWS};
 use super::deployment::TIMEOUT;
 use super::pacer::{CommittedOrder, OrderPacer, unix_micros};
 
@@ -101,7 +100,6 @@ struct OrderService<D: OrderDatabase> {
 enum Publisher<D: OrderDatabase> {
     NoMessage,
     BeginWith(TxnProducer<D>),
-    SeaOrm(TxnProducer<DatabaseConnection>),
     BeginThenPublish(TxnProducer<D>),
     InCommitOrder(TxnProducer<D>),
     CallerTransaction(TxnProducer<D>),
@@ -119,10 +117,6 @@ impl<D: OrderDatabase> OrderService<D> {
         let publisher = match mode {
             PublishMode::NoMessage => Publisher::NoMessage,
             PublishMode::BeginWith => Publisher::BeginWith(sdk.build().await?),
-            PublishMode::SeaOrm => {
-                let database = PgPool::open(&options.database, workers).await?.into();
-                Publisher::SeaOrm(TxnProducer::connect(&options.name_servers, &database, "bench-shop", [TOPIC]).await?)
-            }
             PublishMode::BeginThenPublish => Publisher::BeginThenPublish(sdk.build().await?),
             PublishMode::InCommitOrder => Publisher::InCommitOrder(sdk.build().await?),
             PublishMode::CallerTransaction => Publisher::CallerTransaction(sdk.build().await?),
@@ -163,12 +157,6 @@ impl<D: OrderDatabase> OrderService<D> {
             Publisher::BeginWith(txn) | Publisher::SdkOutbox(txn) => {
                 let mut tx = txn.begin_with(message(order)).await?;
                 self.run_statements(&mut tx, order).await?;
-                commit(tx).await
-            }
-            Publisher::SeaOrm(txn) => {
-                let tx = txn.begin_with(message(order)).await?;
-                execute_with_sea_orm(&*tx, "INSERT INTO orders (id, amount) VALUES ($1, $2)", &[order as i64, 100])
-                    .await?;
                 commit(tx).await
             }
             Publisher::BeginThenPublish(txn) => {
@@ -232,7 +220,6 @@ impl<D: OrderDatabase> OrderService<D> {
     async fn shutdown(&self) -> Result<()> {
         match &self.publisher {
             Publisher::NoMessage => {}
-            Publisher::SeaOrm(txn) => txn.shutdown().await,
             Publisher::BeginWith(txn)
             | Publisher::BeginThenPublish(txn)
             | Publisher::InCommitOrder(txn)

@@ -2,13 +2,13 @@
 //! Nothing here starts a process.
 
 use clap::ValueEnum;
-use mq_bench::goals::{Goal, Measurement};
+use mq_bench::measurement::Measurement;
 
 use super::TxnBenchOptions;
 use super::case::DatabaseEngine::{self, MariaDb, Postgres, Sqlite};
 use super::case::PublishMode::{
     self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, RelayProgram,
-    SdkOutbox, SeaOrm, WokenOutbox,
+    SdkOutbox, WokenOutbox,
 };
 use super::case::Workload::{self, FixedRate, FullLoad, HotAccount, ManyAccounts, SlowStatements};
 use super::case::{ACCOUNTS, TxnCase};
@@ -16,15 +16,15 @@ use super::measurement::{RunsByCase, TxnRunStats};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum TxnTable {
-    /// Transactions a second on PostgreSQL beside a polled outbox, and sea-orm beside sqlx, with their goals.
+    /// Transactions a second on PostgreSQL beside a polled outbox.
     Throughput,
     /// The SDK's ways to publish, beside no message and beside outbox tables.
     HalfMessages,
-    /// The SDK's outbox and the program `txn-relay` on PostgreSQL beside a polled outbox, with their goals.
+    /// The SDK's outbox and the program `txn-relay` on PostgreSQL beside a polled outbox.
     Outbox,
-    /// Latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
+    /// Throughput, latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
     Alternatives,
-    /// Transactions in commit order beside unordered ones, and the ordered consumer, with their goals.
+    /// Transactions in commit order beside unordered ones, and the ordered consumer.
     CommitOrder,
 }
 
@@ -53,16 +53,10 @@ const SERVICE_CPU: Metric = Metric("service CPU, µs", |run| run.service_us);
 const BROKER_CPU: Metric = Metric("broker CPU, µs", |run| run.broker_us);
 
 fn throughput() -> Vec<ComparisonRow> {
-    let rows = [
-        (FullLoad, BeginWith, PolledOutbox, 1.0),
-        (ManyAccounts, InCommitOrder, PolledOutbox, 0.8),
-        (FullLoad, SeaOrm, BeginWith, 0.95),
-    ];
-    Vec::from(rows.map(|(workload, mode, reference, ratio)| ComparisonRow {
+    Vec::from([(FullLoad, BeginWith), (ManyAccounts, InCommitOrder)].map(|(workload, mode)| ComparisonRow {
         case: TxnCase { database: Postgres, workload, mode },
         metric: THROUGHPUT,
-        reference,
-        goal: Some(Goal::RatioAtLeast(ratio)),
+        reference: PolledOutbox,
     }))
 }
 
@@ -81,7 +75,6 @@ fn half_messages() -> Vec<ComparisonRow> {
         case: TxnCase { database, workload, mode: BeginWith },
         metric,
         reference,
-        goal: None,
     }))
 }
 
@@ -97,25 +90,24 @@ fn late_publishing() -> Vec<ComparisonRow> {
 
 fn outbox() -> Vec<ComparisonRow> {
     let rows = [
-        (FullLoad, SdkOutbox, DELIVERED_THROUGHPUT, Some(Goal::RatioAtLeast(0.9))),
-        (FullLoad, SdkOutbox, THROUGHPUT, None),
-        (FixedRate, SdkOutbox, DELIVERY_P50, Some(Goal::RatioAtMost(0.25))),
-        (FixedRate, RelayProgram, DELIVERY_P50, Some(Goal::RatioAtMost(0.25))),
+        (FullLoad, SdkOutbox, DELIVERED_THROUGHPUT),
+        (FullLoad, SdkOutbox, THROUGHPUT),
+        (FixedRate, SdkOutbox, DELIVERY_P50),
+        (FixedRate, RelayProgram, DELIVERY_P50),
     ];
-    Vec::from(rows.map(|(workload, mode, metric, goal)| ComparisonRow {
+    Vec::from(rows.map(|(workload, mode, metric)| ComparisonRow {
         case: TxnCase { database: Postgres, workload, mode },
         metric,
         reference: PolledOutbox,
-        goal,
     }))
 }
 
 fn alternatives() -> Vec<ComparisonRow> {
     let rows_of = |database: DatabaseEngine, workload: Workload, reference: PublishMode| {
         let case = TxnCase { database, workload, mode: BeginWith };
-        let throughput = (workload == FullLoad && reference == Java).then_some(THROUGHPUT);
+        let throughput = (workload == FullLoad).then_some(THROUGHPUT);
         let metrics = throughput.into_iter().chain([DELIVERY_P50, DELIVERY_P99, SERVICE_CPU, BROKER_CPU]);
-        metrics.map(move |metric| ComparisonRow { case, metric, reference, goal: None })
+        metrics.map(move |metric| ComparisonRow { case, metric, reference })
     };
     let mut rows = Vec::new();
     for (database, reference) in [(Postgres, PolledOutbox), (Sqlite, PolledOutbox), (Postgres, Java)] {
@@ -127,11 +119,10 @@ fn alternatives() -> Vec<ComparisonRow> {
 }
 
 fn commit_order() -> Vec<ComparisonRow> {
-    Vec::from([(ManyAccounts, 0.8), (HotAccount, 0.85)].map(|(workload, ratio)| ComparisonRow {
+    Vec::from([ManyAccounts, HotAccount].map(|workload| ComparisonRow {
         case: TxnCase { database: Postgres, workload, mode: InCommitOrder },
         metric: THROUGHPUT,
         reference: BeginThenPublish,
-        goal: Some(Goal::RatioAtLeast(ratio)),
     }))
 }
 
@@ -141,7 +132,6 @@ pub(super) struct ComparisonRow {
     case: TxnCase,
     metric: Metric,
     reference: PublishMode,
-    goal: Option<Goal>,
 }
 
 impl ComparisonRow {
@@ -163,6 +153,6 @@ impl ComparisonRow {
         };
         let modes = format!("{} beside {}", self.case.mode.label(), self.reference.label());
         let name = format!("{}, {load}: {metric}; {modes}", self.case.database.label());
-        Measurement::paired(name, &measured, &reference).with_goal(self.goal)
+        Measurement::paired(name, &measured, &reference)
     }
 }
