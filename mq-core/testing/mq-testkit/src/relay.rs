@@ -1,8 +1,8 @@
-//! Runs the real `txn-relay` binary, or `$TXN_RELAY_BIN`, with its probes on a free port. Dropping it kills it with SIGKILL.
+//! Runs the real `txn-relay` binary with its probes on a free port. Dropping it kills it with SIGKILL.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
@@ -24,8 +24,7 @@ pub struct RelayProcess {
 impl RelayProcess {
     /// Prepares a relay that logs into `directory`. `arguments` are all but `--listen`. [`RelayProcess::start`] runs it.
     pub fn new(directory: &Path, arguments: &[&str]) -> Result<Self> {
-        let given = std::env::var_os("TXN_RELAY_BIN").map(|path| Ok(PathBuf::from(path)));
-        Self::from_program(&given.unwrap_or_else(|| workspace_binary("txn-relay"))?, directory, arguments)
+        Self::from_program(&workspace_binary("txn-relay")?, directory, arguments)
     }
 
     /// Prepares a relay that runs `program`.

@@ -10,7 +10,7 @@ use crate::wire::WireClient;
 
 const ANONYMOUS_KIB: u64 = 100 * 1024;
 
-/// `make bench-apache` measures how soon it does.
+/// `make bench ARGS=apache` measures how soon it does.
 #[test]
 fn empty_store_accepts_its_first_send_with_little_memory() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-"""A psycopg consumer for `make bench-languages`. It takes the flags and two commands of the contract's drivers."""
+"""A psycopg consumer for `make bench ARGS=languages`. It takes the flags and two commands of the contract's drivers."""
 
 import argparse
 import sys

@@ -1,4 +1,4 @@
-"""A psycopg service for `make bench-languages`. Each transaction inserts an order and publishes its id.
+"""A psycopg service for `make bench ARGS=languages`. Each transaction inserts an order and publishes its id.
 
 The arguments are the database's URL, the producer group and the number of threads. It reads and prints the lines that
 bench-spring's OrderLoad.java describes, but only runs at full load.

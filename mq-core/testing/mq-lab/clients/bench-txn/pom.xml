@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The official Java client's transactional producer with a check table written by hand, for `make bench-txn`. -->
+<!-- The official Java client's transactional producer with a check table written by hand, for `make bench ARGS=txn`. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use mq_testkit::process::{mq_binary, workspace_binary};
+use mq_testkit::process::mq_binary;
 
 /// The laboratory's brokers have log files of 1 GiB, which take seconds to reserve in memory.
 const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
@@ -16,7 +16,6 @@ fn run_bench(line: &str) -> String {
         .arg("--dir")
         .arg(directory.path())
         .env("MQ_BIN", mq_binary().expect("mq builds").as_os_str())
-        .env("TXN_RELAY_BIN", workspace_binary("txn-relay").expect("txn-relay builds"))
         .stderr(Stdio::inherit())
         .output()
         .expect("it starts");

@@ -43,7 +43,7 @@ pub(crate) struct ClusterBenchOptions {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     java_producers: u32,
     /// Where the brokers keep their files while they run.
-    #[arg(long, default_value = ".")]
+    #[arg(long, default_value = "target")]
     dir: PathBuf,
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct ColdBenchOptions {
     #[arg(long, default_value_t = 1_000_000)]
     messages: u64,
     /// Where the brokers keep their files while they run. It must be on a disk.
-    #[arg(long, default_value = ".")]
+    #[arg(long, default_value = "target")]
     dir: PathBuf,
 }
 

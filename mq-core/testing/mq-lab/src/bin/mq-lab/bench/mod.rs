@@ -27,8 +27,6 @@ enum BenchSubcommand {
     /// Measures reads of a backlog that has left the page cache, and live transactions beside them.
     Cold(cold::ColdBenchOptions),
     /// Measures a service's transactions end to end: the SDK beside no message, outbox tables and the Java client.
-    // The ARGS of `make bench-order` may repeat its options.
-    #[command(args_override_self = true)]
     Txn(txn::TxnBenchOptions),
     /// Runs the service that `txn` measures.
     #[command(hide = true)]

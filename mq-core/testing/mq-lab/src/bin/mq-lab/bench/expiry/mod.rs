@@ -45,7 +45,7 @@ pub(crate) struct ExpiryBenchOptions {
     #[arg(long, default_value_t = 600_000)]
     backlog: usize,
     /// Where the broker keeps its files. The database servers use TMPDIR.
-    #[arg(long, default_value = ".")]
+    #[arg(long, default_value = "target")]
     dir: PathBuf,
 }
 

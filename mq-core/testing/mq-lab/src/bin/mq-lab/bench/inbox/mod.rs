@@ -34,7 +34,7 @@ pub(crate) struct InboxBenchOptions {
     #[arg(long, default_value_t = 250_000)]
     backlog: usize,
     /// Where SQLite and the broker keep their files. The database servers use TMPDIR.
-    #[arg(long, default_value = ".")]
+    #[arg(long, default_value = "target")]
     dir: PathBuf,
 }
 

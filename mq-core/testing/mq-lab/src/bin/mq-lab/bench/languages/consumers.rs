@@ -144,7 +144,7 @@ fn driver_command(language: &str) -> Result<Command> {
         return Ok(super::contender::python_program("consumer.py"));
     }
     let driver = workspace().join(format!("target/contract-{language}/driver"));
-    ensure!(driver.exists(), "{} is not there: `make contract-drivers` builds it in target", driver.display());
+    ensure!(driver.exists(), "{} is not there: `make bench ARGS=languages` builds it", driver.display());
     let mut command = Command::new(driver);
     command.args(["--variant", if language == "go" { "pgx" } else { "jdbc" }]);
     // The driver's own options favour a fast start, and these take precedence.

@@ -167,7 +167,7 @@ fn python_command(url: &str, workers: u16) -> Command {
 /// The JVM keeps its files in `home`.
 fn spring_command(stack: Stack, url: &str, broker: &DeployedBroker, workers: u16, home: &Path) -> Result<Command> {
     let jar = workspace().join("target/bench-spring/bench-spring.jar");
-    ensure!(jar.exists(), "{} is not there: `make bench-languages` builds it in target", jar.display());
+    ensure!(jar.exists(), "{} is not there: `make bench ARGS=languages` builds it", jar.display());
     let profile = if matches!(stack, Stack::Apache) { "check-table" } else { "starter" };
     let address = url.rsplit_once('@').context("the database's URL has no user")?.1;
     let mut command = jvm(home);

@@ -56,7 +56,7 @@ pub(crate) struct LanguagesBenchOptions {
     #[arg(long, default_value_t = 4_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     messages: u64,
     /// Where the brokers keep their files. PostgreSQL uses TMPDIR.
-    #[arg(long, default_value = ".")]
+    #[arg(long, default_value = "target")]
     dir: PathBuf,
 }
 

@@ -160,7 +160,7 @@ pub(crate) fn argument_value(value: &impl ValueEnum) -> String {
 fn service_program(mode: PublishMode, directory: &Path) -> Result<Command> {
     if mode == PublishMode::Java {
         let jar = workspace().join("target/bench-txn/bench-txn.jar");
-        ensure!(jar.exists(), "{} is not there: `make bench-txn` builds it", jar.display());
+        ensure!(jar.exists(), "{} is not there: `make bench ARGS=txn` builds it", jar.display());
         let mut command = jvm(directory);
         command.arg("-jar").arg(jar);
         return Ok(command);

@@ -44,7 +44,7 @@ pub(crate) struct TxnBenchOptions {
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     rate: u64,
     /// Where SQLite and the brokers keep their files. PostgreSQL and MariaDB use TMPDIR.
-    #[arg(long, default_value = ".")]
+    #[arg(long, default_value = "target")]
     dir: PathBuf,
 }
 
