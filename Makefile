@@ -297,8 +297,6 @@ test-grpc-clients: grpc-clients target/java-clients/java-clients.jar hosts test-
 test-names: servers grpc-clients test-build ## Several brokers: an operator's commands, and the official gRPC clients, also behind nginx
 	$(call run_part,$(call filterset,$(names_tests)),,$(with_faults))
 
-include txn/clients/clients.mk
-
 .PHONY: test-apache
 test-apache: servers apache target/java-clients/java-clients.jar $(mqadmin_jar) test-build ## Stores, replication and the SDK with Apache's broker
 	$(call run_part,$(call filterset,$(apache_tests)),,$(with_faults))

@@ -10,7 +10,7 @@ import (
 	"sync"
 )
 
-// `make generate-go` copies these files from the Rust SDK, because a module cannot embed a link.
+// `make -C txn/clients/go generate` copies these files from the Rust SDK, because a module cannot embed a link.
 //
 //go:embed statements/*.sql
 var statementFiles embed.FS

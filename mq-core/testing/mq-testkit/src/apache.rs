@@ -1,5 +1,6 @@
-//! Runs Apache RocketMQ's own broker from the jars that `make apache` fetches, on free ports of loopback and with a
-//! store directory that the test chooses, alone or inside its gRPC proxy. Dropping it kills it with SIGKILL.
+//! Runs Apache RocketMQ's own broker on free ports of loopback and with a store directory that the test chooses,
+//! alone or inside its gRPC proxy. Dropping it kills it with SIGKILL.
+//! `make -C mq-core/testing/mq-lab/clients apache` fetches the jars.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -81,7 +82,7 @@ impl ApacheBroker {
         Self::launch(options, None)
     }
 
-    /// Runs the broker in the process of Apache's proxy (its local mode), from the jars that `make apache-proxy` fetches.
+    /// Runs the broker in the process of Apache's proxy (its local mode).
     /// The options need a name server, from which the proxy takes its routes.
     pub fn start_with_proxy(options: ApacheOptions) -> Result<Self> {
         let [grpc, remoting] = free_ports()?.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
@@ -217,11 +218,11 @@ fn write_file(options: &ApacheOptions, name: &str, text: &str) -> Result<PathBuf
     Ok(file)
 }
 
-/// Returns the command for a main class in the jars that `make_target` fetches.
-fn server_jvm(options: &ApacheOptions, make_target: &str, main_class: &str) -> Result<Command> {
-    let jars = workspace().join("target").join(make_target).join("lib");
+/// Returns the command for a main class in the jars of `target/<package>/lib`.
+fn server_jvm(options: &ApacheOptions, package: &str, main_class: &str) -> Result<Command> {
+    let jars = workspace().join("target").join(package).join("lib");
     if !jars.is_dir() {
-        bail!("Apache's jars are not there ({}): `make {make_target}` fetches them", jars.display());
+        bail!("{} is not there: `make -C mq-core/testing/mq-lab/clients apache` fetches it", jars.display());
     }
     let directory = &options.directory;
     std::fs::create_dir_all(directory.join("conf"))?;

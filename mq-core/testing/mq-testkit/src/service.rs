@@ -102,7 +102,8 @@ impl ServiceProcess {
         let log = |name: &str| File::create(directory.path().join(name)).unwrap();
         command.env("HOME", directory.path()).current_dir(directory.path());
         let child = command.stdin(Stdio::piped()).stdout(log("stdout")).stderr(log("stderr")).spawn();
-        let child = child.unwrap_or_else(|error| panic!("{command:?}: {error}; `make contract-services` builds it"));
+        let hint = "`make -C txn/clients/LANGUAGE example driver` builds it";
+        let child = child.unwrap_or_else(|error| panic!("{command:?}: {error}; {hint}"));
         let stdout = BufReader::new(File::open(directory.path().join("stdout")).unwrap());
         let mut service = Self { child, stdout, incomplete_line: Vec::new(), responses: HashMap::new(), directory };
         service.responses("ready", 1).await;

@@ -1,8 +1,10 @@
 //! Clients in other languages spell values differently: `0` for `false`, `"7"` for `7`, an enum's index for its name.
 //! We read them as Apache RocketMQ 5.5 does.
 //!
-//! Apache's own classes write `../spellings/headers.jsonl` and `../spellings/bodies.jsonl` (`make spellings`). The
-//! first lines contain a sample of each request, `{"34":{...}}`. Each other line describes `fields` that Apache reads
+//! Apache's own classes write `../spellings/headers.jsonl` and `../spellings/bodies.jsonl` in
+//! `make -C mq-core/testing/mq-lab/clients spellings`.
+//!
+//! The first lines contain a sample of each request, `{"34":{...}}`. Each other line describes `fields` that Apache reads
 //! alike, identified by request and path. `read` maps a spelling to the value that Apache reads. `refused` lists the
 //! spellings for which Apache rejects the request, and so do we. Request 0 is the JSON header of every frame.
 

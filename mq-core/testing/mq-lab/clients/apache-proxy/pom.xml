@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache's gRPC proxy with its broker, to compare with. `make apache-proxy` puts their jars into target/apache-proxy/lib. -->
+<!-- Apache's gRPC proxy with its broker, to compare with.
+     `make -C mq-core/testing/mq-lab/clients apache` puts their jars into target/apache-proxy/lib. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>

@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache's own broker and name server, to compare with. `make apache` puts their jars into target/apache/lib. -->
+<!-- Apache's own broker and name server, to compare with.
+     `make -C mq-core/testing/mq-lab/clients apache` puts their jars into target/apache/lib. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>

@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The official Java client, 5 and (-Pclient-4) 4.9, against our broker. `make clients` builds both. -->
+<!-- The official Java client, 5 and (-Pclient-4) 4.9, against our broker.
+     `make -C mq-core/testing/mq-lab/clients` builds both. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>

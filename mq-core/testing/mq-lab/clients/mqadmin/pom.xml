@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache's mqadmin commands in one JVM. `make clients` builds it into target/mqadmin of the workspace. -->
+<!-- Apache's mqadmin commands in one JVM.
+     `make -C mq-core/testing/mq-lab/clients` builds it into target/mqadmin of the workspace. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>

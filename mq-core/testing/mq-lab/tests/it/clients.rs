@@ -15,7 +15,7 @@ use self::table::{COLUMNS, by_language};
 
 fn built(program: &str) -> String {
     let path = workspace().join("target").join(program);
-    let hint = "`make clients` builds it";
+    let hint = "`make -C mq-core/testing/mq-lab/clients` builds it";
     assert!(path.is_file(), "{} is not there: {hint}", path.display());
     path.display().to_string()
 }
@@ -75,7 +75,9 @@ fn run_scenarios(
     home: &Path,
 ) -> String {
     let output = program.arg(broker.name_server.to_string()).args(scenarios).stdin(Stdio::null()).output();
-    let output = output.unwrap_or_else(|error| panic!("{client} does not start: {error}; `make clients` installs it"));
+    let output = output.unwrap_or_else(|error| {
+        panic!("{client} does not start: {error}; `make -C mq-core/testing/mq-lab/clients` installs it")
+    });
     let text = String::from_utf8_lossy(&output.stdout);
     let mut passed = 0;
     let mut failed = Vec::new();

@@ -13,7 +13,7 @@ use crate::secured_broker::{SecuredBroker, Transport};
 /// Runs a class of `clients/mqadmin/.../dashboard`, which makes this number of calls.
 fn every_call_passes(class: &str, calls: usize, mq: &MqProcess, home: &Path, environment: Vec<(&str, String)>) {
     let jar = workspace().join("target/mqadmin/mqadmin.jar");
-    assert!(jar.is_file(), "{} is not there: `make clients` builds it", jar.display());
+    assert!(jar.is_file(), "{} is not there: `make -C mq-core/testing/mq-lab/clients` builds it", jar.display());
     let output = java::client(home)
         .arg("-cp")
         .arg(jar)
@@ -21,7 +21,7 @@ fn every_call_passes(class: &str, calls: usize, mq: &MqProcess, home: &Path, env
         .envs(environment)
         .stdin(Stdio::null())
         .output()
-        .expect("java does not start: `make clients` installs it");
+        .expect("java does not start: `make -C mq-core/testing/mq-lab/clients` installs it");
     let text = String::from_utf8_lossy(&output.stdout);
     let passed = text.lines().filter(|line| line.starts_with("PASS ")).count();
     assert!(

@@ -253,7 +253,7 @@ impl MqadminJvm {
 
     fn start_with(home: &TempDir, name_server: &str, environment: Vec<(&str, String)>) -> Self {
         let jar: PathBuf = workspace().join("target/mqadmin/mqadmin.jar");
-        assert!(jar.is_file(), "{} is not there: `make clients` builds it", jar.display());
+        assert!(jar.is_file(), "{} is not there: `make -C mq-core/testing/mq-lab/clients` builds it", jar.display());
         let mut jvm = java::client(home.path())
             .arg(format!("-Drocketmq.namesrv.addr={name_server}"))
             .arg("-jar")
@@ -264,7 +264,7 @@ impl MqadminJvm {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("java does not start: `make clients` installs it");
+            .expect("java does not start: `make -C mq-core/testing/mq-lab/clients` installs it");
         let input = jvm.stdin.take().unwrap();
         let output = BufReader::new(jvm.stdout.take().unwrap());
         Self { jvm, input, output }

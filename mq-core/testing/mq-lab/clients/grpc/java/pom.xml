@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The official Java gRPC client, the newest and (-Poldest) the oldest in use. `make grpc-clients` builds both. -->
+<!-- The official Java gRPC client, the newest and (-Poldest) the oldest in use.
+     `make -C mq-core/testing/mq-lab/clients` builds both. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>

@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- A service on Spring Boot and RocketMQ's starter for gRPC. `make grpc-clients` builds it into target/grpc-spring. -->
+<!-- A service on Spring Boot and RocketMQ's starter for gRPC.
+     `make -C mq-core/testing/mq-lab/clients` builds it into target/grpc-spring. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>

@@ -147,7 +147,8 @@ pub(super) fn run_program(
 ) -> Result<Vec<String>> {
     program.env("HOME", home);
     program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(home.join("stderr"))?);
-    let mut child = program.spawn().context("the program does not start; `make grpc-clients` builds it")?;
+    let mut child =
+        program.spawn().context("the program does not start; `make -C mq-core/testing/mq-lab/clients` builds it")?;
     let responses = &Mutex::new(child.stdin.take().expect("it is piped"));
     let output = BufReader::new(child.stdout.take().expect("it is piped"));
     let mut lines = Vec::new();

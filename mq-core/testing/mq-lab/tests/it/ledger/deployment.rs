@@ -83,7 +83,11 @@ impl Deployment {
     /// `options` describes one replica group. Faults add the others.
     pub(super) fn start(location: DatabaseLocation<'_>, mut options: NamesOptions) -> Result<Self> {
         let jar = workspace().join(JAR);
-        ensure!(jar.is_file(), "{} is not there: `make {JAR}` builds it", jar.display());
+        ensure!(
+            jar.is_file(),
+            "{} is not there: `make -C mq-core/testing/mq-lab/clients java` builds it",
+            jar.display()
+        );
         options.settings.extend(QUICK_CHECKS.lines().map(String::from));
         let cluster = NamesCluster::start(options)?;
         scaling::put_topic(&cluster, TOPIC, FIRST_QUEUES)?;

@@ -1,0 +1,46 @@
+# `example` and `driver` build the example and the crash table's driver. `test` runs the lints and the unit tests.
+# `dist` packs the module into target/libraries/go. `generate` updates internal/wire and statements.
+
+root := ../../..
+output := $(root)/target/contract-go
+require := $(root)/.ci/require
+driver := $(root)/mq-core/testing/mq-lab/clients/contract/go
+protos := $(abspath $(root)/mq-core/common/mq-grpc-api/proto)
+sources := $(shell find . -name '*.go' -o -name 'go.*' -o -name '*.sql')
+release := checkback-go-$(shell sed -n 's/^const version = "\(.*\)"/\1/p' transport.go)
+
+.PHONY: example driver test dist generate
+
+example: $(output)/example
+driver: $(output)/driver
+
+$(output)/example: $(sources)
+	@$(require) go1.24
+	go build -buildvcs=false -o $@ ./example
+
+$(output)/driver: $(sources) $(wildcard $(driver)/*)
+	@$(require) go1.24
+	cd $(driver) && go build -buildvcs=false -o $(abspath $@) .
+
+test:
+	@$(require) go1.24
+	mkdir -p $(output)/wire
+	cd internal/generate && go run -buildvcs=false . $(protos) $(abspath $(output)/wire)
+	diff -rq $(output)/wire internal/wire && diff -rq $(root)/txn/txn-sdk/statements statements || \
+		{ echo 'run: make -C txn/clients/go generate'; exit 1; }
+	! "$$(go env GOROOT)/bin/gofmt" -l . $(driver) | grep .
+	cd $(driver) && go vet -buildvcs=false .
+	go vet -buildvcs=false ./...
+	go test -buildvcs=false ./...
+
+dist:
+	rm -rf $(root)/target/libraries/go $(output)/$(release)
+	mkdir -p $(root)/target/libraries/go $(output)
+	cp -RL . $(output)/$(release)
+	cd $(output)/$(release) && rm -r Makefile internal/generate
+	tar -C $(output) -czf $(root)/target/libraries/go/$(release).tar.gz $(release)
+
+generate:
+	@$(require) go1.24
+	cd internal/generate && go run -buildvcs=false . $(protos) $(abspath internal/wire)
+	cp $(root)/txn/txn-sdk/statements/*.sql statements
