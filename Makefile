@@ -66,7 +66,6 @@ build-dist: rust pages-if-possible ## All programs with link-time optimisation a
 	$(dist) $(addprefix --bin ,$(programs))
 
 include .ci/parts.mk
-include docker/chart.mk
 
 # There are two unoptimised builds, which docs/design/build.md explains. Both have crash points, which do nothing until they are armed.
 #
@@ -387,8 +386,6 @@ demo: demo-build ## Starts a shop and prints the address of its pages; CHECK=1 t
 	@$(require) $(DEMO_TOOLS)
 	$(if $(CHECK),@echo "Running all workflows and faults. This takes about 2 minutes.")
 	target/debug/seckill-demo up $(if $(CHECK),--check) $(if $(NODES),--nodes $(NODES)) $(if $(BROKERS),--brokers $(BROKERS)) $(ARGS)
-
-include docker/dist.mk
 
 .PHONY: pages
 pages: $(addsuffix /built/pages/index.html,$(console_web) $(shop_web)) ## The pages of the console and the shop, which the next build embeds in mq and seckill-demo

@@ -9,7 +9,7 @@ FROM docker.io/library/rust:1-${DEBIAN} AS compiled-mq
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
-    make node pages static-mq && install --strip -D --target-directory=/programs target/static/mq && \
+    make -C docker static STATIC_PROGRAMS=mq && install --strip -D --target-directory=/programs target/static/mq && \
     install --directory /empty && install --directory --mode=1777 /skeleton/tmp && \
     install -D --mode=644 /etc/ssl/certs/ca-certificates.crt /skeleton/etc/ssl/certs/ca-certificates.crt
 
@@ -17,21 +17,23 @@ FROM docker.io/library/rust:1-${DEBIAN} AS compiled-relay
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
-    make node build-dist programs=txn-relay && install --strip -D --target-directory=/programs target/dist/txn-relay
+    cargo build --profile dist --workspace --features order-service/mysql,order-service/postgres --bin txn-relay && \
+    install --strip -D --target-directory=/programs target/dist/txn-relay
 
 FROM docker.io/library/rust:1-${DEBIAN} AS compiled-shop
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
-    make node build-dist programs="order-service flash-sale seckill-demo" && install --strip -D --target-directory=/programs \
-        target/dist/order-service target/dist/flash-sale target/dist/seckill-demo
+    make pages && cargo build --profile dist --workspace --features order-service/mysql,order-service/postgres \
+        --bin order-service --bin flash-sale --bin seckill-demo && \
+    install --strip -D --target-directory=/programs target/dist/order-service target/dist/flash-sale target/dist/seckill-demo
 
 # The demo's programs have crash points, which its pages need.
 FROM docker.io/library/rust:1-${DEBIAN} AS compiled-demo
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
-    make node demo-programs && install --strip -D --target-directory=/programs \
+    make pages && make demo-build && install --strip -D --target-directory=/programs \
         target/debug/mq target/debug/order-service target/debug/flash-sale target/debug/seckill-demo
 
 FROM scratch AS mq

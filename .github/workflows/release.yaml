@@ -37,9 +37,9 @@ jobs:
           version=$(cargo pkgid --package txn-sdk | sed 's/.*[#@]//')
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "the tag is $GITHUB_REF_NAME, but Cargo.toml has $version"; exit 1; }
       - run: apt-get update
-      - run: make node dist
-      - run: make test-packages MQ="$PWD/target/static/mq"
-      - run: make crates
+      - run: make dist
+      - run: make -C docker test-packages MQ="$PWD/target/static/mq"
+      - run: make -C docker crates
       - uses: actions/upload-artifact@v4
         with:
           name: artifacts
@@ -99,7 +99,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      # `make crates` has built them. Cargo skips the crates with `publish = false`.
+      # `make -C docker crates` has built them. Cargo skips the crates with `publish = false`.
       - run: cargo publish --workspace --locked --no-verify
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}

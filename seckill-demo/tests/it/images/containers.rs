@@ -60,7 +60,8 @@ impl UnpackedImages {
     fn run(&self, program: impl AsRef<Path>, arguments: &[&str]) -> Output {
         let mut command = Command::new(program.as_ref());
         let output = command.args(arguments).env("CONTAINERS_STORAGE_CONF", self.storage()).output();
-        let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}; `make image-tools` installs it"));
+        let output =
+            output.unwrap_or_else(|error| panic!("{command:?}: {error}; `make -C docker image-tools` installs it"));
         assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
         output
     }

@@ -16,7 +16,7 @@ import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
 import org.apache.rocketmq.client.apis.producer.Producer;
 
 /**
- * The load of {@code make test-kubernetes}. {@code send ENDPOINT TOPIC} sends until it is killed, and prints each acknowledged body.
+ * The load of the Helm chart's test. {@code send ENDPOINT TOPIC} sends until it is killed, and prints each acknowledged body.
  * {@code verify ENDPOINT TOPIC GROUP FILE} fails unless the group receives every body in that file.
  */
 final class Load {
