@@ -2,7 +2,7 @@
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
-.PHONY: static images dist crates image-tools test-packages test-kubernetes
+.PHONY: static images dist crates image-tools test-packages test-kubernetes package-tools
 
 target := $(abspath ../target)
 require := ../.ci/require
@@ -31,8 +31,7 @@ images: static image-tools
 	./build-images $(target)/debug demo
 
 # The tarball, the .deb, the libraries, the image archives, the licences and the checksums, in target/artifacts.
-dist: images
-	@$(require) jq
+dist: package-tools images
 	for language in spring python go; do $(MAKE) -C ../txn/clients/$$language dist; done
 	rm -rf $(target)/artifacts
 	./list-dependencies $(target)/artifacts $(features)
@@ -49,9 +48,13 @@ crates:
 image-tools: $(target)/images/debian.tar $(target)/images/demo-servers.tar
 	@$(require) buildah
 
+package-tools:
+	@$(require) jq
+	cargo install --locked --debug --root $(target)/tools --version 3.8.0 cargo-deb
+
 # Tests the tarball and the .deb, with unoptimised programs. MQ=/path/to/mq packs that static program and the txn-relay beside it.
-test-packages: $(target)/images/systemd.tar
-	@$(require) ip jq sqlite3
+test-packages: $(target)/images/systemd.tar package-tools
+	@$(require) ip sqlite3
 	$(if $(MQ),,$(static_build) --package mq-server --package txn-relay)
 	rm -rf $(target)/test-packages
 	./list-dependencies $(target)/test-packages $(features)
