@@ -69,6 +69,7 @@ test-kubernetes: $(target)/kubernetes/installed $(if $(MQ),,static)
 	chart-test/run $(or $(MQ),$(target)/static/mq) $(ARGS)
 
 $(target)/kubernetes/installed: chart-test/environment.yaml
+	@$(require) micromamba
 	rm -rf $(@D)
 	micromamba create --yes --quiet --prefix $(@D) --override-channels --channel conda-forge --file $<
 	touch $@

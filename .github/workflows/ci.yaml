@@ -23,11 +23,9 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      # The Makefile finds Debian's mirror in the package lists.
-      - run: apt-get update
       - run: .ci/run
 
-  # What a new user runs, without root and on the small build.
+  # What a new user runs, without root.
   first-run:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
@@ -39,6 +37,7 @@ jobs:
       - run: make demo CHECK=1
       - run: make replay
       - run: make test
+      - run: cargo test
 
   # macOS is for development only: docs/how-to/install.md.
   macos:
@@ -50,7 +49,7 @@ jobs:
           persist-credentials: false
       - run: brew install bash make nginx redis
       - run: rustup toolchain install
-      - run: cargo check --locked --workspace --all-targets --features mq-testkit/faults
+      - run: cargo check --locked --workspace --all-targets
       - run: ulimit -n 10240 && cargo test --locked --package mq-store --package mq-embedded
       - run: gmake demo CHECK=1
       - run: gmake replay

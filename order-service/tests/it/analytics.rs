@@ -28,27 +28,14 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::shop::{ADMIN, cluster, status_and_name};
-use crate::support::{DatabaseEngine, EmptyDatabase, context};
+use crate::support::{DatabaseEngine, EmptyDatabase, context, on_each_database};
 
 /// 2026-12-22 and 2026-12-23 have payments.
 const DAYS: [(&str, i64); 2] = [("2026-12-22", 1_797_897_600_000), ("2026-12-23", 1_797_984_000_000)];
 
-macro_rules! on_each_database {
-    ($($name:ident: $engine:ident),+) => {$(
-        #[tokio::test(flavor = "multi_thread")]
-        async fn $name() {
-            Box::pin(walk(DatabaseEngine::$engine)).await;
-        }
-    )+};
-}
-on_each_database! {
-    the_store_equals_the_orders_after_kills_on_sqlite: Sqlite,
-    the_store_equals_the_orders_after_kills_on_mariadb: MariaDb,
-    the_store_equals_the_orders_after_kills_on_mysql: MySql,
-    the_store_equals_the_orders_after_kills_on_postgres: Postgres
-}
+on_each_database!(the_store_equals_the_orders_after_kills);
 
-async fn walk(engine: DatabaseEngine) {
+async fn the_store_equals_the_orders_after_kills(engine: DatabaseEngine) {
     let source = EmptyDatabase::new(engine).await;
     let store = TestStore::new(engine).await;
     let orders = source.connect().await;

@@ -227,6 +227,7 @@ async fn fault_is_named_until_it_ends(kind: DatabaseKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs MariaDB"]
 async fn event_uses_no_retry_while_the_database_is_read_only() {
     let database = ShopDatabase::start(DatabaseKind::MariaDb).await;
     database.migrate().await;
@@ -253,6 +254,7 @@ async fn event_uses_no_retry_while_the_database_is_read_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn service_follows_its_address_to_a_new_primary() {
     let old = ShopDatabase::start(DatabaseKind::Postgres).await;
     old.migrate().await;
@@ -272,6 +274,7 @@ async fn service_follows_its_address_to_a_new_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn task_is_not_dropped_because_a_demoted_primary_lacks_its_order() {
     for topic in [events::ORDER_CLOSE_DUE, events::REFUND_DUE] {
         let old = ShopDatabase::start(DatabaseKind::Postgres).await;

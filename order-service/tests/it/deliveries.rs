@@ -274,6 +274,7 @@ async fn item_that_causes_status_500_does_not_open_the_breaker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn batches_lock_their_rows_in_the_order_of_their_ids_on_postgres() {
     let empty = EmptyDatabase::new(DatabaseEngine::Postgres).await;
     let db = empty.connect().await;
@@ -432,6 +433,7 @@ async fn partners_reject_invalid_requests_with_named_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs database servers"]
 async fn shipments_and_texts_are_kept_on_every_database() {
     for engine in [DatabaseEngine::Sqlite, DatabaseEngine::MariaDb, DatabaseEngine::MySql, DatabaseEngine::Postgres] {
         let empty = EmptyDatabase::new(engine).await;

@@ -10,6 +10,7 @@ use shop_platform::database;
 use crate::support::{DatabaseEngine, EmptyDatabase};
 
 #[tokio::test]
+#[ignore = "needs MariaDB and MySQL"]
 async fn a_begin_that_is_dropped_at_any_step_leaves_no_transaction_in_the_pool() {
     let empty = EmptyDatabase::new(DatabaseEngine::MariaDb).await;
     let db = empty.connect().await;

@@ -9,6 +9,7 @@ use shop_platform::readiness::check_database;
 use crate::support::{DatabaseEngine, EmptyDatabase};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs database servers"]
 async fn two_instances_migrate_at_once_on_every_database() {
     for engine in [DatabaseEngine::Sqlite, DatabaseEngine::MariaDb, DatabaseEngine::MySql, DatabaseEngine::Postgres] {
         for service in ServiceName::value_variants() {
@@ -25,6 +26,7 @@ async fn two_instances_migrate_at_once_on_every_database() {
 }
 
 #[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn interrupted_migration_is_completed_on_mariadb() {
     let empty = EmptyDatabase::new(DatabaseEngine::MariaDb).await;
     let db = empty.connect().await;

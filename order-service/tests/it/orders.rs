@@ -185,6 +185,7 @@ async fn key_expires_after_a_day() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs database servers"]
 async fn expired_keys_are_deleted_beside_an_open_transaction_on_every_database_server() {
     for engine in [DatabaseEngine::MariaDb, DatabaseEngine::MySql, DatabaseEngine::Postgres] {
         let database = TestDatabase::on(engine).await;

@@ -12,7 +12,7 @@ use shop_platform::sales::SaleWithStats;
 use tokio::task::JoinSet;
 
 use crate::shop::{ADMIN, ShopServices, TestShop, status_and_name};
-use crate::support::DatabaseEngine;
+use crate::support::{DatabaseEngine, on_each_database};
 
 /// Returns the name of the rejection, or `-`.
 async fn try_set_total(shop: &ShopServices, product: &str, units: i64) -> String {
@@ -56,27 +56,26 @@ async fn stock_follows_each_step_of_an_order_once() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn racing_orders_hold_all_of_their_items_or_none() {
-    for engine in [DatabaseEngine::Sqlite, DatabaseEngine::MariaDb, DatabaseEngine::MySql, DatabaseEngine::Postgres] {
-        let shop = TestShop::on(engine).await;
-        set_total(&shop, "book", 10).await;
-        set_total(&shop, "sticker", 7).await;
-        let mut buyers = JoinSet::new();
-        for number in 0..30 {
-            // Alternate the order of the items. A shop that locked the products in request order would deadlock.
-            let mut items = [json!({ "product": "book" }), json!({ "product": "sticker" })];
-            items.rotate_left(number % 2);
-            let request = shop.request(Method::POST, &format!("u{number}"), "orders").header("idempotency-key", "key");
-            let request = request.json(&json!({ "items": items }));
-            buyers.spawn(async move { status_and_name(request.send().await.unwrap()).await });
-        }
-        let mut rejections = buyers.join_all().await;
-        rejections.retain(|(status, _)| *status != 201);
-        assert_eq!(rejections, vec![(409, "sold_out".to_owned()); 23], "{engine:?}");
-        assert_eq!(stock(&shop, "book").await, [7, 0, 3], "{engine:?}");
-        assert_eq!(stock(&shop, "sticker").await, [7, 0, 0], "{engine:?}");
+on_each_database!(racing_orders_hold_all_of_their_items_or_none);
+
+async fn racing_orders_hold_all_of_their_items_or_none(engine: DatabaseEngine) {
+    let shop = TestShop::on(engine).await;
+    set_total(&shop, "book", 10).await;
+    set_total(&shop, "sticker", 7).await;
+    let mut buyers = JoinSet::new();
+    for number in 0..30 {
+        // Alternate the order of the items. A shop that locked the products in request order would deadlock.
+        let mut items = [json!({ "product": "book" }), json!({ "product": "sticker" })];
+        items.rotate_left(number % 2);
+        let request = shop.request(Method::POST, &format!("u{number}"), "orders").header("idempotency-key", "key");
+        let request = request.json(&json!({ "items": items }));
+        buyers.spawn(async move { status_and_name(request.send().await.unwrap()).await });
     }
+    let mut rejections = buyers.join_all().await;
+    rejections.retain(|(status, _)| *status != 201);
+    assert_eq!(rejections, vec![(409, "sold_out".to_owned()); 23], "{engine:?}");
+    assert_eq!(stock(&shop, "book").await, [7, 0, 3], "{engine:?}");
+    assert_eq!(stock(&shop, "sticker").await, [7, 0, 0], "{engine:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -30,7 +30,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use txn_sdk::{Consumer, Inbox};
 
 use crate::shop::status_and_name;
-use crate::support::{DatabaseEngine, EmptyDatabase, access, context, plain_event};
+use crate::support::{DatabaseEngine, EmptyDatabase, access, context, on_each_database, plain_event};
 
 const ADMIN: &str = "admin";
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -161,7 +161,7 @@ async fn listen() -> (TcpListener, String) {
 }
 
 /// Three times as many friends as there are shares press the button twice at once, while a checker reads the totals.
-async fn friends_share_a_packet(engine: DatabaseEngine) {
+async fn every_friend_opens_one_share_and_the_money_adds_up(engine: DatabaseEngine) {
     let rewards = Arc::new(RewardsFixture::open(engine, DAY).await);
     rewards.pay("order-1", "ann", 123_456).await;
     rewards.pay("order-2", "bob", 50).await;
@@ -206,20 +206,7 @@ async fn friends_share_a_packet(engine: DatabaseEngine) {
     assert_eq!(own.iter().map(|packet| &*packet.order_id).collect::<Vec<_>>(), ["order-2"]);
 }
 
-macro_rules! on_each_database {
-    ($($name:ident: $engine:ident),+) => {$(
-        #[tokio::test(flavor = "multi_thread")]
-        async fn $name() {
-            friends_share_a_packet(DatabaseEngine::$engine).await;
-        }
-    )+};
-}
-on_each_database! {
-    every_friend_opens_one_share_and_the_money_adds_up_on_sqlite: Sqlite,
-    every_friend_opens_one_share_and_the_money_adds_up_on_mariadb: MariaDb,
-    every_friend_opens_one_share_and_the_money_adds_up_on_mysql: MySql,
-    every_friend_opens_one_share_and_the_money_adds_up_on_postgres: Postgres
-}
+on_each_database!(every_friend_opens_one_share_and_the_money_adds_up);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_whole_unit_of_the_currency_earns_a_point() {
@@ -270,6 +257,7 @@ async fn payment_that_is_sent_again_after_its_refund_has_no_effect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn payment_that_is_handled_during_its_refund_leaves_no_points_on_postgres() {
     let rewards = RewardsFixture::open(DatabaseEngine::Postgres, DAY).await;
     let db = rewards.databases[1].connect().await;

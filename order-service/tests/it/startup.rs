@@ -15,6 +15,7 @@ use crate::support::{DatabaseEngine, EmptyDatabase};
 const LOST: usize = 2;
 
 #[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn service_restarts_when_its_database_is_lost_during_startup() {
     let empty = EmptyDatabase::new(DatabaseEngine::MariaDb).await;
     let (address, socket) = empty.url.split_once("?socket=").unwrap();

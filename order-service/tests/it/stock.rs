@@ -39,6 +39,7 @@ pub(crate) async fn place(db: &DatabaseConnection, purchase: &Purchase) -> Optio
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs database servers"]
 async fn a_hundred_buyers_race_for_the_last_units_and_none_is_sold_twice() {
     for engine in [DatabaseEngine::Sqlite, DatabaseEngine::MariaDb, DatabaseEngine::MySql, DatabaseEngine::Postgres] {
         race_for_the_last_units(engine).await;

@@ -22,19 +22,44 @@ use txn_sdk::{Consumer, Message, PublishMode};
 
 /// Makes a module with one test for each of these servers. Each test passes its [`DatabaseKind`] to the function `$claim`.
 macro_rules! on_servers {
-    (@kind mariadb) => { mq_testkit::database::DatabaseKind::MariaDb };
-    (@kind mysql) => { mq_testkit::database::DatabaseKind::MySql };
-    (@kind postgres) => { mq_testkit::database::DatabaseKind::Postgres };
+    (@test $claim:ident, mariadb) => { $crate::support::on_servers!(@test $claim, mariadb, MariaDb, "needs MariaDB"); };
+    (@test $claim:ident, mysql) => { $crate::support::on_servers!(@test $claim, mysql, MySql, "needs MySQL"); };
+    (@test $claim:ident, postgres) => { $crate::support::on_servers!(@test $claim, postgres, Postgres, "needs PostgreSQL"); };
+    (@test $claim:ident, $server:ident, $kind:ident, $need:literal) => {
+        #[tokio::test(flavor = "multi_thread")]
+        #[ignore = $need]
+        async fn $server() {
+            Box::pin(super::$claim(mq_testkit::database::DatabaseKind::$kind)).await;
+        }
+    };
     ($claim:ident: $($server:ident),+) => {
+        mod $claim {
+            $($crate::support::on_servers!(@test $claim, $server);)+
+        }
+    };
+}
+
+/// Makes a module with one test for each [`DatabaseEngine`], which it passes to the function `$claim`.
+macro_rules! on_each_database {
+    ($claim:ident) => {
+        $crate::support::on_each_database!($claim:
+            sqlite(Sqlite),
+            #[ignore = "needs MariaDB"] mariadb(MariaDb),
+            #[ignore = "needs MySQL"] mysql(MySql),
+            #[ignore = "needs PostgreSQL"] postgres(Postgres)
+        );
+    };
+    ($claim:ident: $($(#[$ignore:meta])? $name:ident($engine:ident)),+) => {
         mod $claim {$(
             #[tokio::test(flavor = "multi_thread")]
-            async fn $server() {
-                Box::pin(super::$claim($crate::support::on_servers!(@kind $server))).await;
+            $(#[$ignore])?
+            async fn $name() {
+                Box::pin(super::$claim($crate::support::DatabaseEngine::$engine)).await;
             }
         )+}
     };
 }
-pub(crate) use on_servers;
+pub(crate) use {on_each_database, on_servers};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DatabaseEngine {

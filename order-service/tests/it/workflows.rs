@@ -11,25 +11,12 @@ use shop_simulators::gateway::{CARD, GatewayFaultPlan};
 use tokio::task::JoinSet;
 
 use crate::shop::{ShopServices, TestPayment, status_and_name};
-use crate::support::{DatabaseEngine, EmptyDatabase};
+use crate::support::{DatabaseEngine, EmptyDatabase, on_each_database};
 
-macro_rules! on_each_database {
-    ($($name:ident: $engine:ident),+) => {$(
-        #[tokio::test(flavor = "multi_thread")]
-        async fn $name() {
-            let cluster = crate::shop::cluster().await;
-            walk(DatabaseEngine::$engine, &cluster.name_servers()).await;
-        }
-    )+};
-}
-on_each_database! {
-    every_workflow_ends_as_it_should_on_sqlite: Sqlite,
-    every_workflow_ends_as_it_should_on_mariadb: MariaDb,
-    every_workflow_ends_as_it_should_on_mysql: MySql,
-    every_workflow_ends_as_it_should_on_postgres: Postgres
-}
+on_each_database!(every_workflow_ends_as_it_should);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Apache RocketMQ"]
 async fn service_says_that_it_does_not_run_on_apaches_broker() {
     let apache = ApacheCluster::start("mappedFileSizeCommitLog=67108864\n", &events::TOPICS).await.unwrap();
     let database = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
@@ -40,8 +27,10 @@ async fn service_says_that_it_does_not_run_on_apaches_broker() {
     assert!(!output.status.success() && error.contains("the shop needs Checkback's broker"), "{error}");
 }
 
-async fn walk(engine: DatabaseEngine, name_servers: &str) {
-    let shop = ShopServices::open(engine, name_servers, crate::shop::DAY, txn_sdk::PublishMode::HalfMessages).await;
+async fn every_workflow_ends_as_it_should(engine: DatabaseEngine) {
+    let cluster = crate::shop::cluster().await;
+    let shop =
+        ShopServices::open(engine, &cluster.name_servers(), crate::shop::DAY, txn_sdk::PublishMode::HalfMessages).await;
     let forgotten = shop.place("cat", "forgotten").await.row.id;
     let bought = buy(&shop).await;
     spend_the_coupon(&shop, &bought).await;

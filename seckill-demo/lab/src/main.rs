@@ -21,6 +21,7 @@ async fn main() -> ExitCode {
 async fn run() -> anyhow::Result<ExitCode> {
     let cli: Cli = process::parse_arguments();
     process::start(&cli.log);
+    mq_testkit::programs::allow_all();
     let shutdown = process::shutdown_on_signals()?;
     match cli.command {
         Command::Soak(args) => soak::command::execute(args, shutdown).await,

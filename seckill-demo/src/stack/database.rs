@@ -80,7 +80,7 @@ async fn create(directory: &Path, tables: &str) -> Result<()> {
     let output = command.output().await.context("cannot start setpriv")?;
     ensure!(
         output.status.success(),
-        "MariaDB cannot create its files in {} (`make mariadb` installs it): {}",
+        "MariaDB cannot create its files in {} (`make servers` installs it): {}",
         directory.display(),
         String::from_utf8_lossy(&output.stderr)
     );

@@ -52,36 +52,43 @@ impl Drop for PaymentGatewayProcess {
     }
 }
 
-#[test]
-fn idle_and_slow_clients_are_closed_and_the_next_one_is_served() {
-    let directory = tempfile::tempdir().unwrap();
-    let gateway = PaymentGatewayProcess::start(directory.path());
-    let idle: Vec<_> = (0..IDLE).map(|_| gateway.connect()).collect();
-    let mut slow = gateway.connect();
-    slow.write_all(b"GET /totals HTTP/1.1\r\nHost: ").unwrap();
-    let mut without_body = gateway.connect();
-    without_body.write_all(b"POST /checkout/pi_1 HTTP/1.1\r\nHost: gateway\r\nContent-Length: 10\r\n\r\n{").unwrap();
+mod smoke {
+    use super::*;
 
-    // It sends requests forever and reads no response, so that the gateway can send nothing more.
-    let mut deaf = gateway.connect();
-    let deaf = std::thread::spawn(move || {
-        let request = b"GET /openapi.json HTTP/1.1\r\nHost: gateway\r\n\r\n";
-        loop {
-            if let Err(ended) = deaf.write_all(request) {
-                return ended.kind();
+    #[test]
+    #[ignore = "slow"]
+    fn idle_and_slow_clients_are_closed_and_the_next_one_is_served() {
+        let directory = tempfile::tempdir().unwrap();
+        let gateway = PaymentGatewayProcess::start(directory.path());
+        let idle: Vec<_> = (0..IDLE).map(|_| gateway.connect()).collect();
+        let mut slow = gateway.connect();
+        slow.write_all(b"GET /totals HTTP/1.1\r\nHost: ").unwrap();
+        let mut without_body = gateway.connect();
+        without_body
+            .write_all(b"POST /checkout/pi_1 HTTP/1.1\r\nHost: gateway\r\nContent-Length: 10\r\n\r\n{")
+            .unwrap();
+
+        // It sends requests forever and reads no response, so that the gateway can send nothing more.
+        let mut deaf = gateway.connect();
+        let deaf = std::thread::spawn(move || {
+            let request = b"GET /openapi.json HTTP/1.1\r\nHost: gateway\r\n\r\n";
+            loop {
+                if let Err(ended) = deaf.write_all(request) {
+                    return ended.kind();
+                }
             }
-        }
-    });
+        });
 
-    let mut honest = gateway.connect();
-    honest.write_all(b"GET /livez HTTP/1.1\r\nHost: gateway\r\n\r\n").unwrap();
-    let mut status = String::new();
-    BufReader::new(&honest).read_line(&mut status).unwrap();
-    assert_eq!(status, "HTTP/1.1 200 OK\r\n");
-    for mut silent in idle.into_iter().chain([slow, without_body]) {
-        // A partial request may get a response, but then the connection ends.
-        silent.read_to_end(&mut Vec::new()).unwrap();
+        let mut honest = gateway.connect();
+        honest.write_all(b"GET /livez HTTP/1.1\r\nHost: gateway\r\n\r\n").unwrap();
+        let mut status = String::new();
+        BufReader::new(&honest).read_line(&mut status).unwrap();
+        assert_eq!(status, "HTTP/1.1 200 OK\r\n");
+        for mut silent in idle.into_iter().chain([slow, without_body]) {
+            // A partial request may get a response, but then the connection ends.
+            silent.read_to_end(&mut Vec::new()).unwrap();
+        }
+        let ended = deaf.join().unwrap();
+        assert!(matches!(ended, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{ended}");
     }
-    let ended = deaf.join().unwrap();
-    assert!(matches!(ended, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{ended}");
 }

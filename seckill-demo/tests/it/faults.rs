@@ -13,6 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis, and is slow"]
 async fn the_shop_does_what_each_fault_switch_expects() {
     let shop = RunningShop::start("--nodes=1").await;
     let sales = shop.sale_ids().await;
@@ -35,6 +36,7 @@ async fn the_shop_does_what_each_fault_switch_expects() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis, and is slow"]
 async fn a_shop_on_three_replicas_survives_the_death_of_its_master_and_of_all_replicas() {
     let shop = RunningShop::start("--nodes=3").await;
     assert!(!read(&shop.log).contains("has no group"), "a replica started too early: {}", read(&shop.log));
@@ -51,6 +53,7 @@ async fn a_shop_on_three_replicas_survives_the_death_of_its_master_and_of_all_re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis, and is slow"]
 async fn a_shop_on_two_broker_names_survives_each_fault() {
     let shop = RunningShop::start("--brokers=2").await;
     assert!(shop.get("/demo/parts").await.to_string().contains("broker-b"));

@@ -23,27 +23,7 @@ fn replay(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn readme_shows_what_the_replay_measures() {
-    let report = replay(&[
-        "paid-no-red-packet",
-        "--points",
-        "never paid,commit and send,ASYNC_FLUSH,no replicas,acknowledgement",
-    ]);
-    let (story, _) = report.split_once('┌').unwrap();
-    let (_, mut rest) = story.split_once("never hears of it: lost 88.").expect(&report);
-    for step in ["  half message ", "  commit ", "  crash ", "  checkback ", "  OP record ", " red packet: 0.88"] {
-        (_, rest) = rest.split_once(step).unwrap_or_else(|| panic!("no{step}in its place:\n{report}"));
-    }
-    let rows: Vec<_> = report.lines().filter(|line| line.starts_with('│') && line.contains(':')).collect();
-    assert_eq!(rows.len(), 5, "{report}");
-    for row in rows {
-        let row = row.replace(['│', '┆'], "|").split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(README.contains(&row), "README.md lacks {row}");
-    }
-    assert!(README.contains(&format!("the other {} crash points", POINTS.len() - 1)));
-}
-
-#[test]
+#[ignore = "needs Redis, and is slow"]
 fn no_red_packet_is_lost_when_the_master_dies_or_loses_its_disk() {
     let report: Value = serde_json::from_str(&replay(&["paid-no-red-packet", "--points", "master", "--json"])).unwrap();
     let clean = json!({"lost_minor": 0, "doubled_minor": 0, "invented_minor": 0});
@@ -55,12 +35,39 @@ fn no_red_packet_is_lost_when_the_master_dies_or_loses_its_disk() {
     );
 }
 
-#[test]
-fn refund_follows_a_payment_whose_verdict_was_lost() {
-    let report = replay(&["refunded-before-paid"]);
-    assert!(report.lines().all(|line| line.chars().count() <= 100), "{report}");
-    let (claims, steps) = report.split_once("this order, step by step").unwrap();
-    assert!(claims.contains("PAID, REFUNDING, REFUNDED") && claims.contains("[88, -88]"), "{report}");
-    assert!(["PAID", "REFUNDING", "REFUNDED", "committed"].iter().all(|word| steps.contains(word)), "{report}");
-    assert!(steps.ends_with("┘\n"), "the steps come last: {report}");
+mod needs_redis {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs Redis"]
+    fn readme_shows_what_the_replay_measures() {
+        let report = replay(&[
+            "paid-no-red-packet",
+            "--points",
+            "never paid,commit and send,ASYNC_FLUSH,no replicas,acknowledgement",
+        ]);
+        let (story, _) = report.split_once('┌').unwrap();
+        let (_, mut rest) = story.split_once("never hears of it: lost 88.").expect(&report);
+        for step in ["  half message ", "  commit ", "  crash ", "  checkback ", "  OP record ", " red packet: 0.88"] {
+            (_, rest) = rest.split_once(step).unwrap_or_else(|| panic!("no{step}in its place:\n{report}"));
+        }
+        let rows: Vec<_> = report.lines().filter(|line| line.starts_with('│') && line.contains(':')).collect();
+        assert_eq!(rows.len(), 5, "{report}");
+        for row in rows {
+            let row = row.replace(['│', '┆'], "|").split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(README.contains(&row), "README.md lacks {row}");
+        }
+        assert!(README.contains(&format!("the other {} crash points", POINTS.len() - 1)));
+    }
+
+    #[test]
+    #[ignore = "needs Redis"]
+    fn refund_follows_a_payment_whose_verdict_was_lost() {
+        let report = replay(&["refunded-before-paid"]);
+        assert!(report.lines().all(|line| line.chars().count() <= 100), "{report}");
+        let (claims, steps) = report.split_once("this order, step by step").unwrap();
+        assert!(claims.contains("PAID, REFUNDING, REFUNDED") && claims.contains("[88, -88]"), "{report}");
+        assert!(["PAID", "REFUNDING", "REFUNDED", "committed"].iter().all(|word| steps.contains(word)), "{report}");
+        assert!(steps.ends_with("┘\n"), "the steps come last: {report}");
+    }
 }

@@ -8,7 +8,7 @@ import { test as base, choose, inspector, panel, press } from "@checkback/ui/tes
 import { expect, type Page } from "@playwright/test";
 
 const PROGRAMS = process.env.BUILT_PROGRAMS ?? "../../target/debug";
-/** `make test-pages NODES=3` runs the tests on a replica group. */
+/** `make test-browser NODES=3` runs the tests on a replica group. */
 export const NODES = process.env.NODES || "1";
 
 export const test = base.extend<object, { data: string; shop: string }>({

@@ -54,7 +54,7 @@ releases: $(output)/release-oldest/installed $(output)/release-newest/installed
 	$(environment) $(output)/release-newest/bin/python -m unittest discover --start-directory tests
 
 $(output)/release-%/installed: $(driver)/requirements.txt Makefile
-	@command -v micromamba >/dev/null || { echo "this needs micromamba: https://mamba.readthedocs.io"; exit 1; }
+	@$(root)/.ci/require micromamba
 	rm -rf $(@D)
 	micromamba create --yes --quiet --prefix $(@D) --override-channels --channel conda-forge python=$(python_$*) pip
 	$(@D)/bin/python -m pip install --quiet --no-compile $(packages_$*) \

@@ -26,7 +26,7 @@ pub use cluster::{Cluster, ClusterOptions, FAST};
 pub use mq_auth::{Action, UserTable, UserType};
 pub use test_broker::TestBroker;
 
-// `make test-lints` runs this. In a build of the whole workspace, the test kit enables both features.
+// `make test-builds` runs this. In a build of the whole workspace, the test kit enables both features.
 #[cfg(test)]
 #[cfg(not(any(feature = "archive", feature = "certificates")))]
 mod tests {

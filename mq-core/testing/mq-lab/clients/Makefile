@@ -1,4 +1,4 @@
-# Builds the programs in other languages that tests (`all`) and benchmarks (`bench`) run, below the repository's target/.
+# Builds the programs in other languages that tests (`all`) and benchmarks (`bench-NAME`) run, below the repository's target/.
 # `java`, `grpc-java`, `apache` and `drivers` build only that part. `spellings` regenerates the tables of mq-protocol's tests.
 
 root := ../../../..
@@ -8,19 +8,22 @@ maven := mvn --quiet --batch-mode
 
 test_jars := $(addprefix $(target)/,java-clients/java-clients.jar java-clients-4/java-clients.jar mqadmin/mqadmin.jar \
 	spring-clients/spring-clients.jar grpc-java/grpc-java.jar grpc-java-oldest/grpc-java.jar grpc-spring/grpc-spring.jar)
-bench_jars := $(target)/bench-txn/bench-txn.jar $(target)/bench-spring/bench-spring.jar
 apache_servers := $(target)/apache/fetched $(target)/apache-proxy/fetched
 python_environments := $(patsubst %,$(target)/%/installed,cpp-clients grpc-python patroni seekdb)
 node_packages := $(target)/node-clients/installed $(target)/grpc-node/installed
 
-.PHONY: all bench java grpc-java apache drivers spellings
+.PHONY: all java grpc-java apache drivers spellings bench-apache bench-cluster bench-languages bench-names bench-txn
 
 all: apache drivers $(test_jars) $(python_environments) $(node_packages) $(target)/go-clients/go-clients \
 	$(target)/grpc-go/scenarios $(target)/grpc-rust/debug/scenarios $(target)/grpc-java-5.0.3/rocketmq-client-java-5.0.3.jar
-bench: java apache drivers $(bench_jars)
 java: $(target)/java-clients/java-clients.jar
 grpc-java: $(target)/grpc-java/grpc-java.jar
 apache: $(apache_servers)
+
+bench-apache bench-names: apache
+bench-cluster: apache java
+bench-languages: apache drivers $(target)/bench-spring/bench-spring.jar
+bench-txn: apache $(target)/bench-txn/bench-txn.jar
 
 # Each driver in contract/ is built together with the library that it drives.
 drivers:

@@ -14,6 +14,7 @@ use tokio::task::spawn_blocking;
 use crate::child::LoggedChild;
 use crate::cluster::{TestNameServer, create_topics};
 use crate::process::{free_ports, workspace};
+use crate::programs::assert_declared;
 
 /// A JVM starts slowly on a busy machine with two cores.
 pub const START_TIMEOUT: Duration = Duration::from_secs(180);
@@ -181,6 +182,7 @@ impl ApacheProxy {
 /// native libraries and generate certificates at each start, and a JVM that is killed does not delete them.
 #[must_use]
 pub fn jvm(directory: &Path) -> Command {
+    assert_declared("Java");
     let mut command = Command::new("java");
     command.args(["user.home", "java.io.tmpdir"].map(|property| format!("-D{property}={}", directory.display())));
     command

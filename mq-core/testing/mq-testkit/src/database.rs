@@ -1,5 +1,5 @@
 //! Real database servers for tests, each with its own temporary directory and Unix socket. PostgreSQL and MariaDB come
-//! from the system's packages. MySQL comes from `target/mysql` if that exists, because Debian only has it in its next release.
+//! from the system's packages. MySQL comes from conda-forge, because Debian stable lacks it.
 //!
 //! A [`DatabaseServer`] ends with the process that started it, and a [`SharedDatabaseServer`] with the test run. A
 //! shell around the server waits for the end of its standard input, then ends the server by its process id and removes
@@ -15,12 +15,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use mq_test_support::try_eventually_blocking;
 use tempfile::TempDir;
 
 use crate::certificate::TestCertificate;
-use crate::process::{free_ports, workspace};
+use crate::process::free_ports;
+use crate::programs::{conda_program, ensure_declared, system_program};
 
 /// The user `nobody` of every system. PostgreSQL refuses to run as root, and MariaDB advises against it.
 pub(crate) const NOBODY: u32 = 65534;
@@ -30,6 +31,16 @@ pub enum DatabaseKind {
     Postgres,
     MariaDb,
     MySql,
+}
+
+impl DatabaseKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Postgres => "PostgreSQL",
+            Self::MariaDb => "MariaDB",
+            Self::MySql => "MySQL",
+        }
+    }
 }
 
 pub struct DatabaseServer {
@@ -144,7 +155,7 @@ impl DatabaseServer {
     pub fn start_standby(&self) -> Result<Self> {
         let transport = if self.tcp.is_some() { Transport::UnixSocketAndTcp } else { Transport::UnixSocket };
         Self::create(DatabaseKind::Postgres, transport, &[], |directory| {
-            let mut copy = unprivileged(&binary("pg_basebackup")?);
+            let mut copy = unprivileged(&system_program("pg_basebackup")?);
             copy.args(["--no-sync", "--write-recovery-conf", "--checkpoint=fast", "--username=root"]);
             copy.arg("--host").arg(&self.directory).arg("--pgdata").arg(directory.join("data"));
             copy.args(self.tcp.as_ref().map(|tcp| format!("--port={}", tcp.port)));
@@ -275,6 +286,7 @@ impl DatabaseServer {
         settings: &[(&str, &str)],
         commands: impl FnOnce(&Path) -> Result<DatabaseSetupCommands>,
     ) -> Result<Self> {
+        ensure_declared(kind.name())?;
         let temporary = TempDir::with_prefix("checkback-db-")?;
         if is_root() {
             chown(temporary.path(), Some(NOBODY), Some(NOBODY))?;
@@ -298,7 +310,7 @@ impl DatabaseServer {
             .spawn()?;
         // From here on the shell removes the directory.
         let server = Self { kind, directory: temporary.keep(), supervisor, tcp };
-        let created = create.output().with_context(|| format!("{create:?} does not start; {INSTALL_HINT}"))?;
+        let created = create.output().with_context(|| format!("{create:?} does not start"))?;
         if !created.status.success() {
             bail!("{create:?} failed:\n{}", String::from_utf8_lossy(&created.stderr));
         }
@@ -377,6 +389,7 @@ pub struct SharedDatabaseServer {
 impl SharedDatabaseServer {
     /// Returns the run's server with these settings. The first caller starts it, and the others wait for that.
     pub fn get(kind: DatabaseKind, settings: &[(&str, &str)]) -> Result<Self> {
+        ensure_declared(kind.name())?;
         let run = TestRunIdentity::current();
         let key = BuildHasherDefault::<DefaultHasher>::default().hash_one((kind, settings));
         // This file names the server's directory once the server is ready.
@@ -450,8 +463,6 @@ fn url(kind: DatabaseKind, directory: &Path, database: Option<&str>) -> String {
     }
 }
 
-const INSTALL_HINT: &str = "`make databases` installs it";
-
 /// The command that creates the database files, and the one that serves them.
 type DatabaseSetupCommands = (Command, Vec<String>);
 
@@ -465,57 +476,33 @@ fn setup_commands(kind: DatabaseKind, directory: &Path) -> Result<DatabaseSetupC
 
 fn postgres(directory: &Path) -> Result<DatabaseSetupCommands> {
     let data = directory.join("data").display().to_string();
-    let mut create = unprivileged(&binary("initdb")?);
+    let mut create = unprivileged(&system_program("initdb")?);
     create.args(["--no-sync", "--username=root", "--locale=C", "--encoding=UTF8", "--pgdata", &data]);
     create.args(["--auth-local=trust", "--auth-host=scram-sha-256"]);
     let mut serve = unprivileged_prefix();
-    serve.extend([binary("postgres")?, "-D".into(), data, "-k".into(), directory.display().to_string()]);
+    serve.extend([system_program("postgres")?, "-D".into(), data, "-k".into(), directory.display().to_string()]);
     serve.extend(["--listen_addresses=", "--max_connections=300", "--shared_buffers=64MB"].map(Into::into));
     Ok((create, serve))
 }
 
 fn mariadb(directory: &Path) -> Result<DatabaseSetupCommands> {
     let data = format!("--datadir={}", directory.join("data").display());
-    let mut create = unprivileged(&binary("mariadb-install-db")?);
+    let mut create = unprivileged(&system_program("mariadb-install-db")?);
     create.args(["--no-defaults", &data, "--auth-root-authentication-method=normal", "--skip-test-db"]);
     // These settings only apply to the creation.
     create.args(["--innodb-flush-method=nosync", "--innodb-flush-log-at-trx-commit=0", "--innodb-log-file-size=16M"]);
     let mut serve = unprivileged_prefix();
-    serve.extend([binary("mariadbd")?, "--no-defaults".into(), data]);
+    serve.extend([system_program("mariadbd")?, "--no-defaults".into(), data]);
     serve.push(format!("--socket={}", directory.join("socket").display()));
     serve.extend(["--skip-networking", "--skip-ssl", "--max-connections=300"].map(Into::into));
     serve.push("--innodb-buffer-pool-size=64M".into());
     Ok((create, serve))
 }
 
-/// Returns the start of the command of a server from Debian unstable, if make has unpacked it into `target/{directory}`. It
-/// comes with all its libraries, so it needs its own loader. `program` is a path below `usr`.
-#[must_use]
-pub fn unpacked_command(directory: &str, program: &str) -> Option<Vec<String>> {
-    let root = workspace().join("target").join(directory).join("usr");
-    let libraries = root.join(format!("lib/{}-linux-gnu", std::env::consts::ARCH));
-    let mut files = std::fs::read_dir(&libraries).ok()?.flatten().map(|file| file.path());
-    let loader =
-        files.find(|path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"ld-linux")))?;
-    let words = [loader, "--library-path".into(), libraries, root.join(program)];
-    Some(words.map(|word| word.display().to_string()).to_vec())
-}
-
-/// Returns the start of the server's command.
-fn mysqld() -> Result<Vec<String>> {
-    let Some(mut words) = unpacked_command("mysql", "sbin/mysqld") else {
-        let program = binary("mysqld")?;
-        ensure!(!std::fs::canonicalize(&program)?.ends_with("mariadbd"), "{program} is not MySQL; {INSTALL_HINT}");
-        return Ok(vec![program, "--no-defaults".into()]);
-    };
-    words.extend(["--no-defaults".into(), format!("--basedir={}", workspace().join("target/mysql/usr").display())]);
-    Ok(words)
-}
-
 /// MySQL runs as the user of the tests, because other users may be unable to read `target`.
 fn mysql(directory: &Path) -> Result<DatabaseSetupCommands> {
-    let mut words = mysqld()?;
-    words.extend(["--user=root", "--secure-file-priv=NULL"].map(Into::into));
+    let mut words = vec![conda_program("mysqld")?];
+    words.extend(["--no-defaults", "--user=root", "--secure-file-priv=NULL"].map(Into::into));
     // With a certificate, clients would also encrypt the Unix socket, whose bytes some tests read.
     words.push("--auto-generate-certs=OFF".into());
     words.push(format!("--datadir={}", directory.join("data").display()));
@@ -547,17 +534,4 @@ fn unprivileged(program: &str) -> Command {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).current_dir("/").stdin(Stdio::null());
     command
-}
-
-/// Debian keeps PostgreSQL's servers outside of PATH, by version, and MariaDB's in `/usr/sbin`.
-pub fn binary(name: &str) -> Result<String> {
-    let mut directories: Vec<PathBuf> =
-        std::env::var_os("PATH").map(|path| std::env::split_paths(&path).collect()).unwrap_or_default();
-    directories.push("/usr/sbin".into());
-    if let Ok(versions) = std::fs::read_dir("/usr/lib/postgresql") {
-        directories.extend(versions.flatten().map(|version| version.path().join("bin")));
-    }
-    let found = directories.into_iter().map(|directory| directory.join(name)).find(|path| File::open(path).is_ok());
-    let path = found.with_context(|| format!("there is no {name} on this machine; {INSTALL_HINT}"))?;
-    Ok(path.display().to_string())
 }

@@ -17,6 +17,7 @@ pub mod pgbouncer;
 pub mod pgpool;
 pub mod postgres_counter;
 pub mod process;
+pub mod programs;
 pub mod redis;
 pub mod relay;
 pub mod replica;

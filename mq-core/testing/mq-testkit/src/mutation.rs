@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use cargo_metadata::Message;
 
-use crate::process::{TEST_FEATURES, cargo_command, workspace};
+use crate::process::{cargo_command, workspace};
 
 /// The environment variable that names the active mutant.
 pub const MUTANT_VARIABLE: &str = "PROOF_MUTANT";
@@ -70,6 +70,14 @@ pub fn mutated_files<'e>(edits: impl Iterator<Item = (&'static str, &'e SourceEd
     files
 }
 
+/// Returns the command that runs one test of a test program. It plays the default sample, because only some cases catch a mutant.
+#[must_use]
+pub fn test_command(program: &Path, test: &str) -> Command {
+    let mut command = Command::new(program);
+    command.args(["--include-ignored", "--exact", test]).env_remove("TEST_SEED").env_remove("PROOF_SHARE");
+    command
+}
+
 fn read(file: &str) -> String {
     fs::read_to_string(workspace().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
 }
@@ -112,7 +120,7 @@ pub fn build(
     }
     let output = cargo_command()
         .args(command)
-        .args(["--quiet", "--offline", "--workspace", "--features", TEST_FEATURES])
+        .args(["--quiet", "--offline", "--workspace"])
         .args(cargo_targets.as_flattened())
         .args(["--message-format", "json-render-diagnostics", "--target-dir"])
         .arg(target.join(name))

@@ -4,11 +4,12 @@ use std::os::unix::fs::chown;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use tempfile::TempDir;
 
 use crate::child::LoggedChild;
-use crate::database::{NOBODY, SharedDatabaseServer, binary, is_root, unpacked_command};
+use crate::database::{NOBODY, SharedDatabaseServer, is_root};
+use crate::programs::{debian_command, system_program};
 
 /// Only a bug waits for it.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -17,8 +18,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 pub enum PgBouncerVersion {
     /// The system's package. Debian 12 has 1.18, which cannot track prepared statements.
     System,
-    /// The package of Debian unstable in `target/pgbouncer`. Other systems use their own, which has to be 1.21 or later.
-    Latest,
+    /// The package of Debian 13, which has 1.24.
+    Debian13,
 }
 
 pub struct PgBouncer {
@@ -62,9 +63,9 @@ impl PgBouncer {
 }
 
 fn command(version: PgBouncerVersion) -> Result<Command> {
-    let words = match (version, unpacked_command("pgbouncer", "sbin/pgbouncer")) {
-        (PgBouncerVersion::Latest, Some(words)) => words,
-        _ => vec![binary("pgbouncer").context("`make pgbouncer` installs PgBouncer")?],
+    let words = match version {
+        PgBouncerVersion::System => vec![system_program("pgbouncer")?],
+        PgBouncerVersion::Debian13 => debian_command("sbin/pgbouncer")?,
     };
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]);

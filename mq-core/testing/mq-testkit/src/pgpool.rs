@@ -2,14 +2,15 @@
 
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use mq_test_support::try_eventually_blocking;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::child::LoggedChild;
-use crate::database::{DatabaseServer, binary, unpacked_command};
+use crate::database::DatabaseServer;
 use crate::process::START_TIMEOUT;
+use crate::programs::debian_command;
 
 /// Each connection takes a process. The pools of the tests have up to 32 connections.
 const MAX_CONNECTIONS: u32 = 64;
@@ -52,10 +53,7 @@ impl Pgpool {
         );
         std::fs::write(&configuration, settings)?;
 
-        let words = match unpacked_command("pgpool", "sbin/pgpool") {
-            Some(words) => words,
-            None => vec![binary("pgpool").context("`make pgpool` installs Pgpool-II")?],
-        };
+        let words = debian_command("sbin/pgpool")?;
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).args(["-n", "-f"]).arg(configuration);
         let mut pgpool = Self { process: LoggedChild::new("Pgpool-II", log.clone()), directory };

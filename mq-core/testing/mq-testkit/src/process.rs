@@ -11,12 +11,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::child::LoggedChild;
+use crate::programs::ensure_declared;
 
 pub use mq_net::free_ports;
 pub use mq_test_support::workspace;
 
-/// The programs of the tests have crash points and open every database.
-pub(crate) const TEST_FEATURES: &str = "mq-testkit/faults,txn-sdk/server-tests";
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Small files, so that a replica takes megabytes and a short load fills several files of the log.
 pub const SMALL_FILES: &str = "\
@@ -44,6 +43,7 @@ pub fn workspace_binary(name: &str) -> Result<PathBuf> {
 
 /// A program that starts the shop: `seckill-demo` or `shop-lab`. It runs the services that lie beside it, so these are built, too.
 pub fn shop_launcher(name: &str) -> Result<PathBuf> {
+    ensure_declared("Redis")?;
     mq_binary()?;
     workspace_binary("order-service")?;
     workspace_binary("flash-sale")?;
@@ -79,8 +79,8 @@ pub fn cargo_command() -> Command {
 }
 
 fn build(kind: &str, name: &str) -> Result<PathBuf> {
-    // `make test FULL=1` compiles the whole workspace with the same features.
-    let profile: &[&str] = if cfg!(debug_assertions) { &["--features", TEST_FEATURES] } else { &["--profile", "dist"] };
+    // With examples, cargo enables the features of dev-dependencies, such as the crash points. So it reuses the build of `cargo test`.
+    let profile: &[&str] = if cfg!(debug_assertions) { &["--examples"] } else { &["--profile", "dist"] };
     let output = cargo_command()
         .args(["build", "--quiet", "--workspace", kind, name, "--message-format", "json"])
         .args(profile)

@@ -11,6 +11,7 @@ use mq_test_support::try_eventually_blocking;
 use tempfile::TempDir;
 
 use crate::process::free_ports;
+use crate::programs::system_program;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const CONFIGURATION_FILE: &str = "redis.conf";
@@ -85,7 +86,7 @@ impl RedisServer {
 }
 
 fn spawn(directory: &TempDir, port: u16, options: &[&str]) -> Result<Child> {
-    Command::new("redis-server")
+    Command::new(system_program("redis-server")?)
         .arg(directory.path().join(CONFIGURATION_FILE))
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"])
         .args(["--maxmemory-policy", "noeviction", "--repl-diskless-sync-delay", "0"])
@@ -95,7 +96,7 @@ fn spawn(directory: &TempDir, port: u16, options: &[&str]) -> Result<Child> {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn()
-        .context("redis-server does not start; `make redis` installs it")
+        .context("redis-server does not start")
 }
 
 impl Drop for RedisServer {

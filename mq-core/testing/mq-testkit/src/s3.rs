@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use crate::child::LoggedChild;
-use crate::process::{START_TIMEOUT, free_ports, workspace};
+use crate::process::{START_TIMEOUT, free_ports};
+use crate::programs::conda_program;
 
 /// The servers in the process. Each has a port for HTTP and one for gRPC.
 const COMPONENTS: [&str; 4] = ["s3", "master", "volume", "filer"];
@@ -42,8 +43,7 @@ impl S3Server {
 
     /// Like [`start`](Self::start), but blocks the thread, as all other methods do.
     pub fn start_in(directory: TempDir) -> Result<Self> {
-        let program = workspace().join("target/seaweedfs/bin/weed");
-        ensure!(program.is_file(), "{} is not there: `make seaweedfs` installs it", program.display());
+        let program = conda_program("weed")?;
         let ports: [u16; 2 * COMPONENTS.len()] = free_ports()?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports[0]));
         let mut command = Command::new(program);

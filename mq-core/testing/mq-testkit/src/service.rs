@@ -13,6 +13,8 @@ use std::process::{Child, Command, Stdio};
 use mq_test_support::{eventually, workspace};
 use tempfile::TempDir;
 
+use crate::programs::assert_declared;
+
 /// Longer output is cut at the front when it is printed.
 const MAX_PRINTED_LINES: usize = 500;
 
@@ -78,6 +80,7 @@ impl Variant {
     }
 
     fn command(self, program: &str, options: &ServiceOptions<'_>, arguments: &[&str]) -> Command {
+        assert_declared("the services in other languages");
         let mut command = Command::new(workspace().join(format!("target/contract-{}/{program}", self.language)));
         command.args(["--database", options.database, "--group", options.group]);
         command.args(["--broker", options.brokers]);

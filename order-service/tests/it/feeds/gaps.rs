@@ -36,6 +36,7 @@ async fn feed_rejects_a_replica_that_logs_no_updates(kind: DatabaseKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn feed_rejects_a_standby_on_postgres() {
     let primary = OrderServer::start(DatabaseKind::Postgres, &[]).await;
     let standby = primary.server.start_standby().unwrap();
@@ -60,6 +61,7 @@ async fn assert_interrupted_until_corrected(url: &str, db: &DatabaseConnection, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn feed_is_interrupted_while_changes_are_filtered_on_postgres() {
     let source = OrderServer::start(DatabaseKind::Postgres, &[]).await;
     let url = source.create_feed_user().await;
@@ -124,6 +126,7 @@ async fn feed_copies_again_after_a_dropped_trigger_on_sqlite() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn feed_copies_again_after_a_restored_publication_on_postgres() {
     let source = OrderServer::start(DatabaseKind::Postgres, &[]).await;
     let statements = [

@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use self::openapi::{FieldValues, OpenApiOperation, RequestFieldKey};
 use crate::shop::{ADMIN, TestShop, listen};
-use crate::support::{DatabaseEngine, EmptyDatabase};
+use crate::support::{DatabaseEngine, EmptyDatabase, on_each_database};
 
 /// Some have no space and only ASCII, so that they pass for an id and reach the database.
 fn payloads() -> [String; 7] {
@@ -159,7 +159,7 @@ async fn names_come_back_as_they_were_written(shop: &TestShop) {
     }
 }
 
-async fn try_every_string(engine: DatabaseEngine) {
+async fn every_string_is_stored_or_rejected(engine: DatabaseEngine) {
     let (shop, stop) = (TestShop::on(engine).await, CancellationToken::new());
     let databases = [EmptyDatabase::new(engine).await, EmptyDatabase::new(DatabaseEngine::Sqlite).await];
     let _stops = stop.drop_guard_ref();
@@ -181,17 +181,4 @@ async fn try_every_string(engine: DatabaseEngine) {
     names_come_back_as_they_were_written(&shop).await;
 }
 
-macro_rules! on_each_database {
-    ($($name:ident: $engine:ident),+) => {$(
-        #[tokio::test(flavor = "multi_thread")]
-        async fn $name() {
-            Box::pin(try_every_string(DatabaseEngine::$engine)).await;
-        }
-    )+};
-}
-on_each_database! {
-    every_string_is_stored_or_rejected_on_sqlite: Sqlite,
-    every_string_is_stored_or_rejected_on_mariadb: MariaDb,
-    every_string_is_stored_or_rejected_on_mysql: MySql,
-    every_string_is_stored_or_rejected_on_postgres: Postgres
-}
+on_each_database!(every_string_is_stored_or_rejected);

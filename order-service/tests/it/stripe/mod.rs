@@ -1,5 +1,5 @@
-//! Outside programs judge the client and the simulator: stripe-mock, localstripe and Stripe's Python SDK. `make test-stripe`
-//! installs them.
+//! Outside programs judge the client and the simulator: stripe-mock, localstripe and Stripe's Python SDK.
+//! The Makefile beside this file installs them.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -24,7 +24,7 @@ use crate::support::{DatabaseEngine, EmptyDatabase, free_address};
 
 fn installed(program: &str) -> Command {
     let path: PathBuf = workspace().join("target").join(program);
-    assert!(path.exists(), "{} is missing: run `make test-stripe`", path.display());
+    assert!(path.exists(), "{} is missing: run `make -C order-service/tests/it/stripe`", path.display());
     let mut command = Command::new(path);
     command.stdin(Stdio::null()).kill_on_drop(true);
     command
@@ -38,6 +38,7 @@ async fn start(command: &mut Command, url: &str) -> Child {
 
 /// stripe-mock validates each request against Stripe's OpenAPI document, and responds with Stripe's examples.
 #[tokio::test]
+#[ignore = "needs Stripe's test programs"]
 async fn stripe_mock_accepts_every_request() {
     let address = free_address();
     let url = format!("http://{address}");
@@ -78,6 +79,7 @@ async fn watch_statuses(upstream: String) -> (String, Arc<Mutex<Vec<u16>>>) {
 
 /// localstripe has no redirects, and sends no webhooks about refunds.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Stripe's test programs"]
 async fn shop_takes_and_refunds_payments_at_localstripe() {
     use PaymentState::{Declined, Paid, Refunded};
     let port = free_address().port();
@@ -135,6 +137,7 @@ async fn shop_takes_and_refunds_payments_at_localstripe() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Stripe's test programs"]
 async fn stripes_python_sdk_accepts_the_simulator() {
     let database = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
     let (listener, url) = listen().await;

@@ -2,11 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 #![allow(clippy::disallowed_types, reason = "tests play peers on raw sockets")]
 
-mod admission;
-mod campaign;
-mod gate;
 mod load;
-mod nginx;
 mod production_redis;
-mod sale;
 mod shop;
+mod smoke;

@@ -20,11 +20,13 @@ use self::third_party::ThirdPartyService;
 const NETWORK: &str = "network";
 
 #[test]
+#[ignore = "needs root and buildah"]
 fn the_shop_of_the_compose_file_starts_from_its_images_and_works() {
     in_own_network("docker/compose.shop.yaml", start_and_walk);
 }
 
 #[test]
+#[ignore = "needs root and buildah"]
 fn the_demo_image_serves_its_pages_on_published_ports() {
     in_own_network("docker/compose.yaml", visit_demo);
 }

@@ -206,6 +206,7 @@ async fn lose_all_disks_and_follow_the_runbook(shop: &Shop, bucket: &Proxy, serv
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Redis and SeaweedFS"]
 async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
     let build = || workspace_binary("txn-relay").and_then(|_| shop_launcher("seckill-demo"));
     let launcher = tokio::task::spawn_blocking(build).await.unwrap().unwrap();

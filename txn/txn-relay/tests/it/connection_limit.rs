@@ -104,42 +104,48 @@ async fn forward(listener: UnixListener, server_socket: String, peak: Arc<Atomic
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_relays_on_twenty_databases_leave_connections_to_the_service() {
-    const DATABASES: usize = 20;
-    const DEFAULT_LIMIT: usize = DATABASES + 4;
-    const SINGLE_CONNECTIONS: &str = "SELECT application_name || ' ' || datname FROM pg_stat_activity
-        WHERE application_name LIKE 'relay-%' GROUP BY application_name, datname HAVING count(*) = 1";
-    let cluster = start_cluster("").await;
-    let mut shards = Shards::start(DATABASES).await;
-    shards.publish().await;
-    let relays = ["relay-1", "relay-2"].map(|name| CountedRelay::spawn(name, &cluster, &shards, &[]));
-    eventually("both relays have connected", async || relays.iter().all(|relay| relay.peak() >= DATABASES)).await;
-    let mut service = shards.publish().await;
-    expect_published(&cluster, &shards.keys).await;
+mod smoke {
+    use super::*;
 
-    // A poll that meets the renewal of a lease opens a second connection for a few seconds. So the databases need not have one
-    // each at the same moment.
-    let mut single = BTreeSet::new();
-    eventually("each relay has one connection to each idle database", async || {
-        let found: Vec<String> = sqlx::query_scalar(SINGLE_CONNECTIONS).fetch_all(&mut service[0]).await.unwrap();
-        single.extend(found);
-        equal(single.len(), relays.len() * DATABASES)
-    })
-    .await;
-    for relay in &relays {
-        assert!(relay.peak() <= DEFAULT_LIMIT, "{} connections", relay.peak());
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn two_relays_on_twenty_databases_leave_connections_to_the_service() {
+        const DATABASES: usize = 20;
+        const DEFAULT_LIMIT: usize = DATABASES + 4;
+        const SINGLE_CONNECTIONS: &str = "SELECT application_name || ' ' || datname FROM pg_stat_activity
+            WHERE application_name LIKE 'relay-%' GROUP BY application_name, datname HAVING count(*) = 1";
+        let cluster = start_cluster("").await;
+        let mut shards = Shards::start(DATABASES).await;
+        shards.publish().await;
+        let relays = ["relay-1", "relay-2"].map(|name| CountedRelay::spawn(name, &cluster, &shards, &[]));
+        eventually("both relays have connected", async || relays.iter().all(|relay| relay.peak() >= DATABASES)).await;
+        let mut service = shards.publish().await;
+        expect_published(&cluster, &shards.keys).await;
+
+        // A poll that meets the renewal of a lease opens a second connection for a few seconds. So the databases need not have one
+        // each at the same moment.
+        let mut single = BTreeSet::new();
+        eventually("each relay has one connection to each idle database", async || {
+            let found: Vec<String> = sqlx::query_scalar(SINGLE_CONNECTIONS).fetch_all(&mut service[0]).await.unwrap();
+            single.extend(found);
+            equal(single.len(), relays.len() * DATABASES)
+        })
+        .await;
+        for relay in &relays {
+            assert!(relay.peak() <= DEFAULT_LIMIT, "{} connections", relay.peak());
+        }
     }
-}
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn databases_take_turns_under_a_low_limit() {
-    let cluster = start_cluster("").await;
-    let mut shards = Shards::start(5).await;
-    shards.publish().await;
-    let relay = CountedRelay::spawn("relay", &cluster, &shards, &["--max-connections", "2"]);
-    expect_published(&cluster, &shards.keys).await;
-    shards.publish().await;
-    expect_published(&cluster, &shards.keys).await;
-    assert!(relay.peak() <= 2, "{} connections", relay.peak());
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn databases_take_turns_under_a_low_limit() {
+        let cluster = start_cluster("").await;
+        let mut shards = Shards::start(5).await;
+        shards.publish().await;
+        let relay = CountedRelay::spawn("relay", &cluster, &shards, &["--max-connections", "2"]);
+        expect_published(&cluster, &shards.keys).await;
+        shards.publish().await;
+        expect_published(&cluster, &shards.keys).await;
+        assert!(relay.peak() <= 2, "{} connections", relay.peak());
+    }
 }

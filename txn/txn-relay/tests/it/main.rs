@@ -5,7 +5,6 @@
 mod compare;
 mod connection_limit;
 mod fixture;
-#[cfg_attr(not(feature = "slow-tests"), allow(dead_code, reason = "these tests are only checked, not compiled"))]
 mod languages;
 mod many_databases;
 mod outbox;

@@ -43,18 +43,6 @@ async fn stays_alive_while_it_is_denied() {
 }
 
 #[tokio::test]
-async fn exits_on_a_database_that_needs_an_operator() {
-    let server = DatabaseServer::start(DatabaseKind::Postgres, &[("fsync", "off")]).unwrap();
-    for (url, error) in [
-        ("sqlite::memory:".to_owned(), "keep the database in a file"),
-        (server.url(None), "might not survive a power cut"),
-        (server.url(None).replace("root@", "stranger@"), "role \"stranger\" does not exist"),
-    ] {
-        run(&["--database", &url, "--create-tables", "--nameserver", NO_NAME_SERVER]).await.expect(1, error);
-    }
-}
-
-#[tokio::test]
 async fn wrong_flags_are_rejected() {
     for (flags, status, error) in [
         ("--config relay.toml --group orders", 2, "cannot be used with"),
@@ -115,4 +103,21 @@ async fn waits_for_the_migration_that_its_log_advises() {
     assert_eq!(tables, 0);
     execute(&database.pool, &schema("sqlite").await.unwrap()).await;
     relay.wait_until_ready().await;
+}
+
+mod smoke {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs PostgreSQL"]
+    async fn exits_on_a_database_that_needs_an_operator() {
+        let server = DatabaseServer::start(DatabaseKind::Postgres, &[("fsync", "off")]).unwrap();
+        for (url, error) in [
+            ("sqlite::memory:".to_owned(), "keep the database in a file"),
+            (server.url(None), "might not survive a power cut"),
+            (server.url(None).replace("root@", "stranger@"), "role \"stranger\" does not exist"),
+        ] {
+            run(&["--database", &url, "--create-tables", "--nameserver", NO_NAME_SERVER]).await.expect(1, error);
+        }
+    }
 }

@@ -54,60 +54,67 @@ async fn expect_list_to_read(server: &DatabaseServer, urls: &[String; 2]) {
     tokio::join!(Box::pin(expect_listed(0)), Box::pin(expect_listed(1)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn host_that_is_down_is_skipped() {
-    let cluster = start_cluster("").await;
-    let primary = start_primary().await;
-    create_tables(&primary).await;
-    publish(&primary, "1").await;
-    let urls = urls(CLOSED_PORT, primary.tcp().port);
-    let config = ConfigFile::new(&urls);
-    let _relay = Relay::spawn(&cluster.name_servers(), &["--config", &config.path]);
-    expect_list_to_read(&primary, &urls).await;
-    expect_published(&cluster, &["native-1", "jdbc-1"]).await;
-}
+mod smoke {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn standby_is_skipped() {
-    let cluster = start_cluster("").await;
-    let primary = start_primary().await;
-    let standby = primary.start_standby().unwrap();
-    let standby_port = standby.tcp().port;
-    // The standby never gets the tables, so no command can succeed on it. The relay would also reject its setting.
-    for statement in ["SELECT pg_wal_replay_pause()", "ALTER SYSTEM SET fsync = off", "SELECT pg_reload_conf()"] {
-        execute(&connect(&standby, "postgres"), statement).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn host_that_is_down_is_skipped() {
+        let cluster = start_cluster("").await;
+        let primary = start_primary().await;
+        create_tables(&primary).await;
+        publish(&primary, "1").await;
+        let urls = urls(CLOSED_PORT, primary.tcp().port);
+        let config = ConfigFile::new(&urls);
+        let _relay = Relay::spawn(&cluster.name_servers(), &["--config", &config.path]);
+        expect_list_to_read(&primary, &urls).await;
+        expect_published(&cluster, &["native-1", "jdbc-1"]).await;
     }
-    let [without_primary, _] = urls(standby_port, standby_port);
-    run(&["list", "--database", &without_primary]).await.expect(1, "host 1 is read-only; host 2 is read-only");
 
-    let urls = urls(standby_port, primary.tcp().port);
-    let config = ConfigFile::new(&urls);
-    let relay = Relay::spawn(&cluster.name_servers(), &["--config", &config.path, "--create-tables"]);
-    relay.wait_until_ready().await;
-    expect_list_to_read(&primary, &urls).await;
-}
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn standby_is_skipped() {
+        let cluster = start_cluster("").await;
+        let primary = start_primary().await;
+        let standby = primary.start_standby().unwrap();
+        let standby_port = standby.tcp().port;
+        // The standby never gets the tables, so no command can succeed on it. The relay would also reject its setting.
+        for statement in ["SELECT pg_wal_replay_pause()", "ALTER SYSTEM SET fsync = off", "SELECT pg_reload_conf()"] {
+            execute(&connect(&standby, "postgres"), statement).await;
+        }
+        let [without_primary, _] = urls(standby_port, standby_port);
+        run(&["list", "--database", &without_primary]).await.expect(1, "host 1 is read-only; host 2 is read-only");
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn relay_follows_a_switchover() {
-    let cluster = start_cluster("").await;
-    let primary = start_primary().await;
-    create_tables(&primary).await;
-    let standby = primary.start_standby().unwrap();
-    let config = ConfigFile::new(&urls(standby.tcp().port, primary.tcp().port));
-    let relay = Relay::spawn(&cluster.name_servers(), &["--config", &config.path]);
-    publish(&primary, "1").await;
-    expect_published(&cluster, &["native-1", "jdbc-1"]).await;
-
-    for database in DATABASES {
-        let pool = connect(&standby, database);
-        eventually("the standby has the relay's commit", async || {
-            sqlx::query("SELECT 1 FROM checkback_marker").fetch_one(&pool).await.map(drop)
-        })
-        .await;
+        let urls = urls(standby_port, primary.tcp().port);
+        let config = ConfigFile::new(&urls);
+        let relay = Relay::spawn(&cluster.name_servers(), &["--config", &config.path, "--create-tables"]);
+        relay.wait_until_ready().await;
+        expect_list_to_read(&primary, &urls).await;
     }
-    primary.stop().unwrap();
-    execute(&connect(&standby, "postgres"), "SELECT pg_promote(true, 120)").await;
-    publish(&standby, "2").await;
-    expect_published(&cluster, &["native-1", "jdbc-1", "native-2", "jdbc-2"]).await;
-    relay.wait_until_ready().await;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn relay_follows_a_switchover() {
+        let cluster = start_cluster("").await;
+        let primary = start_primary().await;
+        create_tables(&primary).await;
+        let standby = primary.start_standby().unwrap();
+        let config = ConfigFile::new(&urls(standby.tcp().port, primary.tcp().port));
+        let relay = Relay::spawn(&cluster.name_servers(), &["--config", &config.path]);
+        publish(&primary, "1").await;
+        expect_published(&cluster, &["native-1", "jdbc-1"]).await;
+
+        for database in DATABASES {
+            let pool = connect(&standby, database);
+            eventually("the standby has the relay's commit", async || {
+                sqlx::query("SELECT 1 FROM checkback_marker").fetch_one(&pool).await.map(drop)
+            })
+            .await;
+        }
+        primary.stop().unwrap();
+        execute(&connect(&standby, "postgres"), "SELECT pg_promote(true, 120)").await;
+        publish(&standby, "2").await;
+        expect_published(&cluster, &["native-1", "jdbc-1", "native-2", "jdbc-2"]).await;
+        relay.wait_until_ready().await;
+    }
 }

@@ -26,6 +26,7 @@ transactionOpBatchInterval=50
 
 /// One Java machine for all of it: it takes long enough.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Apache RocketMQ and database servers"]
 async fn on_apaches_broker_each_payment_becomes_one_packet_too() {
     let apache = ApacheCluster::start(CONFIGURATION, &[]).await.unwrap();
     let address = apache.name_server.to_string();

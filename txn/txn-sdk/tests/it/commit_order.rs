@@ -176,6 +176,11 @@ async fn first_ordered_message_commits_at_each_isolation<D: TestDatabase>(engine
     }
 }
 
+crate::databases::on_each_engine!(
+    #[tokio::test]
+    concurrent_calls_in_one_transaction_do_not_fork_the_chain
+);
+
 async fn concurrent_calls_in_one_transaction_do_not_fork_the_chain(engine: DatabaseEngine) {
     let (broker, _file, pool, txn) = set_up::<DatabaseConnection>(engine).await;
     let tx = pool.begin_as_caller().await;
@@ -191,27 +196,6 @@ async fn concurrent_calls_in_one_transaction_do_not_fork_the_chain(engine: Datab
     txn.publish_in(&tx, ordered("b", "k")).await.unwrap();
     let error = first.await.unwrap_err();
     assert!(matches!(error, TxnError::Database(DatabaseError::OrderKeyChanged)), "{error:?}");
-}
-
-mod concurrent_calls {
-    use super::{DatabaseEngine, concurrent_calls_in_one_transaction_do_not_fork_the_chain as check};
-
-    #[tokio::test]
-    async fn on_sqlite() {
-        check(DatabaseEngine::Sqlite).await;
-    }
-
-    #[cfg(feature = "server-tests")]
-    #[tokio::test]
-    async fn on_mariadb() {
-        check(DatabaseEngine::MariaDb).await;
-    }
-
-    #[cfg(feature = "server-tests")]
-    #[tokio::test]
-    async fn on_postgres() {
-        check(DatabaseEngine::Postgres).await;
-    }
 }
 
 #[tokio::test]

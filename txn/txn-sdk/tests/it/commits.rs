@@ -126,6 +126,7 @@ async fn a_swallowed_error_never_publishes_without_rows<D: TestDatabase>(engine:
 /// MariaDB shows a commit before it is on disk. Only a later commit that writes something waits for it.
 #[cfg(feature = "slow-tests")]
 #[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn confirming_reads_commits_a_write_on_mariadb() {
     let broker = FakeBroker::start().await;
     let shop = ScratchDatabase::with_orders(DatabaseEngine::MariaDb).await;

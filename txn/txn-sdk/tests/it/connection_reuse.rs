@@ -9,6 +9,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn a_connection_that_died_between_two_transactions_is_replaced() {
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(DatabaseEngine::Postgres).await);
     let pool = sqlx::postgres::PgPoolOptions::new().test_before_acquire(false).connect(file.url()).await.unwrap();
@@ -24,6 +25,7 @@ async fn a_connection_that_died_between_two_transactions_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn a_transaction_on_postgres_begins_durable_whatever_its_session_was_set_to_before() {
     for (session, commit) in [
         ("SET synchronous_commit = off", "on"),

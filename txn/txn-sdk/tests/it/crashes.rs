@@ -92,11 +92,11 @@ async fn dies_with<D: TestDatabase>(
     let module = if std::any::type_name::<D>().contains("sqlx") { "on_sqlx" } else { "on_sea_orm" };
     let engine = match file.engine {
         DatabaseEngine::Sqlite => "sqlite",
-        DatabaseEngine::MariaDb | DatabaseEngine::MySql => "mysql",
-        DatabaseEngine::Postgres => "postgres",
+        DatabaseEngine::MariaDb | DatabaseEngine::MySql => "mariadb::smoke",
+        DatabaseEngine::Postgres => "postgres::smoke",
     };
     let mut child = tokio::process::Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", &format!("crashes::{module}::{engine}::children"), "--nocapture"]);
+    child.args(["--include-ignored", "--exact", &format!("crashes::{module}::{engine}::children"), "--nocapture"]);
     child.env("FAILPOINTS", format!("{point}=return")).env(URL, file.url());
     child.envs(more.iter().copied()).kill_on_drop(true);
     if let Some(broker) = broker {

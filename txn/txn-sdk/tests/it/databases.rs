@@ -49,25 +49,85 @@ macro_rules! on_database_servers {
         }
     };
 }
+/// Makes the tests of one engine and one pool type. The gate runs those in `smoke`, and it has no MySQL.
 macro_rules! column {
     ($module:ident, $database:ty, Sqlite, $($tests:tt)+) => {
         crate::databases::column!(@if all(), $module, $database, Sqlite, $($tests)+);
     };
-    ($module:ident, $database:ty, $server:ident, $($tests:tt)+) => {
-        #[cfg(feature = "server-tests")]
-        crate::databases::column!(@if feature = "slow-tests", $module, $database, $server, $($tests)+);
+    ($module:ident, $database:ty, MariaDb, $($tests:tt)+) => {
+        crate::databases::column!(@server "needs MariaDB", $module, $database, MariaDb, $($tests)+);
     };
-    (@if $has_all:meta, $module:ident, $database:ty, $engine:ident, $($name:ident $((smoke = $smoke:tt))?),+ $(,)?) => {
+    ($module:ident, $database:ty, Postgres, $($tests:tt)+) => {
+        crate::databases::column!(@server "needs PostgreSQL", $module, $database, Postgres, $($tests)+);
+    };
+    ($module:ident, $database:ty, MySql, $($name:ident $((smoke = $smoke:tt))?),+ $(,)?) => {
+        crate::databases::column!(@server "needs MySQL", $module, $database, MySql, $($name),+);
+    };
+    (@if $has_all:meta, $module:ident, $database:ty, Sqlite, $($name:ident $((smoke = $smoke:tt))?),+ $(,)?) => {
         mod $module {
             $(#[cfg(any($has_all, $($smoke)?))]
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $name() {
-                super::super::$name::<$database>(crate::databases::DatabaseEngine::$engine).await;
+                super::super::$name::<$database>(crate::databases::DatabaseEngine::Sqlite).await;
             })+
         }
     };
+    (@server $need:literal, $module:ident, $database:ty, $engine:ident, $($name:ident $((smoke = $smoke:tt))?),+ $(,)?) => {
+        #[cfg(feature = "server-tests")]
+        mod $module {
+            $(#[cfg(all(feature = "slow-tests", not(any($($smoke)?))))]
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = $need]
+            async fn $name() {
+                super::super::$name::<$database>(crate::databases::DatabaseEngine::$engine).await;
+            })+
+
+            mod smoke {
+                $(#[cfg(any($($smoke)?))]
+                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                #[ignore = $need]
+                async fn $name() {
+                    super::super::super::$name::<$database>(crate::databases::DatabaseEngine::$engine).await;
+                })+
+            }
+        }
+    };
 }
-pub(crate) use {column, on_all_databases, on_database_servers};
+/// Makes a module with tests on SQLite, MariaDB and PostgreSQL, for a function `$claim` that chooses its pool type itself.
+macro_rules! on_each_engine {
+    (#[$test:meta] $claim:ident) => {
+        mod $claim {
+            #[$test]
+            async fn sqlite() {
+                super::$claim(crate::databases::DatabaseEngine::Sqlite).await;
+            }
+
+            #[cfg(feature = "server-tests")]
+            mod smoke {
+                #[$test]
+                #[ignore = "needs MariaDB"]
+                async fn mariadb() {
+                    super::super::$claim(crate::databases::DatabaseEngine::MariaDb).await;
+                }
+
+                #[$test]
+                #[ignore = "needs PostgreSQL"]
+                async fn postgres() {
+                    super::super::$claim(crate::databases::DatabaseEngine::Postgres).await;
+                }
+            }
+        }
+    };
+}
+pub(crate) use {column, on_all_databases, on_database_servers, on_each_engine};
+
+/// Stands for the tests that this build lacks, so that the output of `cargo test` names them.
+#[cfg(not(feature = "slow-tests"))]
+#[test]
+#[ignore = "needs database servers and `--features txn-sdk/slow-tests`, which compiles each suite for each database"]
+fn suites_on_the_other_databases() {
+    panic!("these tests are not compiled: add `--features txn-sdk/slow-tests`");
+}
 
 /// A service's pool.
 #[derive(Clone, Copy, Debug)]

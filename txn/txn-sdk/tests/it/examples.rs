@@ -108,64 +108,6 @@ async fn pays_once_and_issues_one_packet(name: &'static str, path: &str, status:
     cluster.stop().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn axum_sqlx_pays_once_and_issues_one_packet() {
-    pays_once_and_issues_one_packet("axum_sqlx", "/", 404).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn axum_sea_orm_pays_once_and_issues_one_packet() {
-    pays_once_and_issues_one_packet("axum_sea_orm", "/readyz", 200).await;
-}
-
-#[tokio::test]
-async fn each_concept_prints_the_output_that_its_file_shows() {
-    let program = example_binary("concepts").unwrap();
-    for file in std::fs::read_dir(workspace().join("txn/txn-sdk/examples/concepts")).unwrap() {
-        let path = file.unwrap().path();
-        let name = path.file_stem().unwrap().to_str().unwrap();
-        if name == "main" {
-            continue;
-        }
-        let source = std::fs::read_to_string(&path).unwrap().replace("//! ", "");
-        let shown = source.split("```text\n").nth(1).and_then(|text| text.split("```").next()).unwrap();
-        let running = Command::new(&program).arg(name).kill_on_drop(true).output();
-        let output = tokio::time::timeout(TIMEOUT, running).await.expect(name).unwrap();
-        assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
-        assert_eq!(String::from_utf8_lossy(&output.stdout), shown, "{name}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn outbox_takes_payments_while_the_broker_is_away() {
-    let mut cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    Producer::builder(cluster.name_servers())
-        .send_timeout(LONG)
-        .build()
-        .await
-        .unwrap()
-        .send(Message::new("ORDER_PAID", r#"{"order":0}"#).key("order-0")) // the topic is there
-        .await
-        .unwrap();
-    cluster.stop_broker().await.unwrap();
-    let mut shop = ExampleProcess::start("outbox", &cluster).await;
-    shop.until("ready", async |shop| shop.request_status("GET", "/readyz").await == 200).await;
-    for (order, status) in [("/orders/1/pay", 200), ("/orders/2/pay", 200), ("/orders/1/pay", 409)] {
-        assert_eq!(shop.request_status("POST", order).await, status, "{order}");
-    }
-    assert_eq!(shop.count("SELECT count(*) FROM checkback_outbox").await, 2);
-    cluster.restart().await.unwrap();
-    let paid = published(&cluster.name_servers(), &["ORDER_PAID"]).await;
-    shop.until("relayed", async |_| paid.keys.lock().len() == 3).await;
-    assert_eq!(paid.sorted_keys(), ["order-0", "order-1", "order-2"]);
-    assert_eq!(
-        (shop.request_status("GET", "/metrics").await, shop.count("SELECT count(*) FROM payments").await),
-        (200, 2)
-    );
-    shop.stop("-INT").await;
-    cluster.stop().await.unwrap();
-}
-
 /// The keys of the messages that some topics show.
 pub(crate) struct PublishedKeys {
     keys: Arc<Mutex<Vec<String>>>,
@@ -249,5 +191,71 @@ fn the_guide_and_the_readmes_show_code_that_runs_here() {
     assert!(shown.len() > 12, "{} pieces", shown.len());
     for piece in shown {
         assert!(running.iter().any(|program| program.contains(&lines(piece))), "in none of {programs:?}:\n{piece}");
+    }
+}
+
+mod smoke {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow: it runs the examples"]
+    async fn axum_sqlx_pays_once_and_issues_one_packet() {
+        pays_once_and_issues_one_packet("axum_sqlx", "/", 404).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow: it runs the examples"]
+    async fn axum_sea_orm_pays_once_and_issues_one_packet() {
+        pays_once_and_issues_one_packet("axum_sea_orm", "/readyz", 200).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "slow: it runs the examples"]
+    async fn each_concept_prints_the_output_that_its_file_shows() {
+        let program = example_binary("concepts").unwrap();
+        for file in std::fs::read_dir(workspace().join("txn/txn-sdk/examples/concepts")).unwrap() {
+            let path = file.unwrap().path();
+            let name = path.file_stem().unwrap().to_str().unwrap();
+            if name == "main" {
+                continue;
+            }
+            let source = std::fs::read_to_string(&path).unwrap().replace("//! ", "");
+            let shown = source.split("```text\n").nth(1).and_then(|text| text.split("```").next()).unwrap();
+            let running = Command::new(&program).arg(name).kill_on_drop(true).output();
+            let output = tokio::time::timeout(TIMEOUT, running).await.expect(name).unwrap();
+            assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
+            assert_eq!(String::from_utf8_lossy(&output.stdout), shown, "{name}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow: it runs the examples"]
+    async fn outbox_takes_payments_while_the_broker_is_away() {
+        let mut cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
+        Producer::builder(cluster.name_servers())
+            .send_timeout(LONG)
+            .build()
+            .await
+            .unwrap()
+            .send(Message::new("ORDER_PAID", r#"{"order":0}"#).key("order-0")) // the topic is there
+            .await
+            .unwrap();
+        cluster.stop_broker().await.unwrap();
+        let mut shop = ExampleProcess::start("outbox", &cluster).await;
+        shop.until("ready", async |shop| shop.request_status("GET", "/readyz").await == 200).await;
+        for (order, status) in [("/orders/1/pay", 200), ("/orders/2/pay", 200), ("/orders/1/pay", 409)] {
+            assert_eq!(shop.request_status("POST", order).await, status, "{order}");
+        }
+        assert_eq!(shop.count("SELECT count(*) FROM checkback_outbox").await, 2);
+        cluster.restart().await.unwrap();
+        let paid = published(&cluster.name_servers(), &["ORDER_PAID"]).await;
+        shop.until("relayed", async |_| paid.keys.lock().len() == 3).await;
+        assert_eq!(paid.sorted_keys(), ["order-0", "order-1", "order-2"]);
+        assert_eq!(
+            (shop.request_status("GET", "/metrics").await, shop.count("SELECT count(*) FROM payments").await),
+            (200, 2)
+        );
+        shop.stop("-INT").await;
+        cluster.stop().await.unwrap();
     }
 }

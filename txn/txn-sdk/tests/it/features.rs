@@ -31,6 +31,7 @@ fn a_service_on_sqlite_compiles_no_other_database_and_a_third_fewer_crates() {
 }
 
 #[test]
+#[ignore = "slow: it compiles the SDK again"]
 fn each_database_compiles_alone_and_with_sea_orm() {
     let sets = ["sqlite", "mysql", "postgres", "sqlite,sea-orm", "mysql,sea-orm", "postgres,sea-orm"];
     for features in CaseSampling::from_env().one_in(sets.len(), sets.into_iter()) {

@@ -58,36 +58,6 @@ async fn failed_delivery_names_each_cause_once() {
     }
 }
 
-#[cfg(feature = "server-tests")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn conflict_is_recognised_by_its_code_in_any_wrapper() {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    use crate::databases::{DatabaseEngine, ScratchDatabase};
-
-    let database = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
-    let inbox = txn_sdk::Inbox::new(database.open::<sqlx::PgPool>().await);
-    inbox.prepare().await.unwrap();
-    for (sql, is_conflict) in [
-        ("DO $$ BEGIN RAISE 'deadlock detected'; END $$", false),
-        ("DO $$ BEGIN RAISE 'Verklemmung entdeckt' USING ERRCODE = '40P01'; END $$", true),
-    ] {
-        for (case, wrap) in WRAPPERS {
-            let has_failed = Arc::new(AtomicBool::new(false));
-            let consumer = Consumer::builder("no broker").group(case).inbox(inbox.clone());
-            let consumer = consumer.on("ORDERS", async move |tx, _: Msg<u8>| {
-                if !has_failed.swap(true, Ordering::Relaxed) {
-                    sqlx::query(sql).execute(&mut **tx).await.map_err(wrap)?;
-                }
-                Ok(())
-            });
-            let result = consumer.deliver(event(b"1")).await;
-            assert!(matches!((&result, is_conflict), (Done, true) | (RetryLater(_), false)), "{case}: {result:?}");
-        }
-    }
-}
-
 #[test]
 fn commit_error_prints_its_cause_once() {
     for error in [
@@ -125,5 +95,40 @@ async fn handler_reads_older_and_newer_events() {
     });
     for body in [r#"{"order":7}"#, r#"{"order_id":7,"discount":0,"unknown":1}"#] {
         assert_eq!(consumer.deliver(event(body.as_bytes())).await, Done, "{body}");
+    }
+}
+
+#[cfg(feature = "server-tests")]
+mod smoke {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn conflict_is_recognised_by_its_code_in_any_wrapper() {
+        use std::sync::Arc;
+        use std::sync::atomic::{AtomicBool, Ordering};
+
+        use crate::databases::{DatabaseEngine, ScratchDatabase};
+
+        let database = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+        let inbox = txn_sdk::Inbox::new(database.open::<sqlx::PgPool>().await);
+        inbox.prepare().await.unwrap();
+        for (sql, is_conflict) in [
+            ("DO $$ BEGIN RAISE 'deadlock detected'; END $$", false),
+            ("DO $$ BEGIN RAISE 'Verklemmung entdeckt' USING ERRCODE = '40P01'; END $$", true),
+        ] {
+            for (case, wrap) in WRAPPERS {
+                let has_failed = Arc::new(AtomicBool::new(false));
+                let consumer = Consumer::builder("no broker").group(case).inbox(inbox.clone());
+                let consumer = consumer.on("ORDERS", async move |tx, _: Msg<u8>| {
+                    if !has_failed.swap(true, Ordering::Relaxed) {
+                        sqlx::query(sql).execute(&mut **tx).await.map_err(wrap)?;
+                    }
+                    Ok(())
+                });
+                let result = consumer.deliver(event(b"1")).await;
+                assert!(matches!((&result, is_conflict), (Done, true) | (RetryLater(_), false)), "{case}: {result:?}");
+            }
+        }
     }
 }

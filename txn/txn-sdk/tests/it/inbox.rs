@@ -478,18 +478,23 @@ async fn two_handlers_of_one_topic_are_rejected<D: TestDatabase>(engine: Databas
 }
 
 #[cfg(feature = "server-tests")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn message_without_keys_takes_no_snapshot_before_its_handler() {
-    const TAKE_ONE: &str = "UPDATE stock SET units = units - 1 WHERE id = 1";
-    let file = ScratchDatabase::strict().await;
-    file.run("CREATE TABLE stock (id INT PRIMARY KEY, units BIGINT)").await;
-    file.run("INSERT INTO stock VALUES (1, 2)").await;
-    let inbox = Inbox::new(file.open::<sqlx::MySqlPool>().await);
-    let consumer = Consumer::builder("127.0.0.1:1").group("stock").inbox(inbox);
-    let consumer = consumer.with_state(Arc::new(file)).on("ORDER_PAID", async |file, tx, _: Msg<u64>| {
-        file.run(TAKE_ONE).await;
-        sqlx::MySqlPool::run(tx, TAKE_ONE).await
-    });
-    consumer.prepare().await.unwrap();
-    assert_eq!(consumer.deliver(message("ORDER_PAID", &[], "1")).await, DeliveryResult::Done);
+mod smoke {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MariaDB"]
+    async fn message_without_keys_takes_no_snapshot_before_its_handler() {
+        const TAKE_ONE: &str = "UPDATE stock SET units = units - 1 WHERE id = 1";
+        let file = ScratchDatabase::strict().await;
+        file.run("CREATE TABLE stock (id INT PRIMARY KEY, units BIGINT)").await;
+        file.run("INSERT INTO stock VALUES (1, 2)").await;
+        let inbox = Inbox::new(file.open::<sqlx::MySqlPool>().await);
+        let consumer = Consumer::builder("127.0.0.1:1").group("stock").inbox(inbox);
+        let consumer = consumer.with_state(Arc::new(file)).on("ORDER_PAID", async |file, tx, _: Msg<u64>| {
+            file.run(TAKE_ONE).await;
+            sqlx::MySqlPool::run(tx, TAKE_ONE).await
+        });
+        consumer.prepare().await.unwrap();
+        assert_eq!(consumer.deliver(message("ORDER_PAID", &[], "1")).await, DeliveryResult::Done);
+    }
 }

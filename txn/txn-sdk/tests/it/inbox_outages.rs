@@ -64,73 +64,82 @@ async fn message_fails_only_if_it_keeps_losing_its_connection<D: TestDatabase>(e
 }
 
 #[cfg(feature = "server-tests")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn statement_timeout_in_a_handler_uses_a_retry() {
-    let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
-    let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(Inbox::new(file.open::<PgPool>().await));
-    let consumer = consumer.on("ORDER_PAID", async |tx: &mut Transaction<PgPool>, _: Msg<Value>| {
-        PgPool::run(tx, "SET LOCAL statement_timeout = 10").await?;
-        PgPool::run(tx, "SELECT pg_sleep(60)").await
-    });
-    consumer.prepare().await.unwrap();
-    let result = consumer.deliver(paid(1)).await;
-    assert!(matches!(result, DeliveryResult::RetryLater(_)), "{result:?}");
-}
+mod smoke {
+    use super::*;
 
-#[cfg(feature = "server-tests")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn consumer_without_retries_survives_a_database_that_stops_in_its_handler() -> anyhow::Result<()> {
-    let broker = TestBroker::start().await?;
-    let producer = Producer::builder(broker.name_servers()).group("orders").send_timeout(LONG).build().await?;
-    producer.send(Message::new("ORDER_PAID", "{}")).await?;
-    let server = Arc::new(DatabaseServer::start(DatabaseKind::Postgres, &[])?);
-    for (group, is_ordered) in [("concurrent", false), ("ordered", true)] {
-        let pool = PgPoolOptions::new().acquire_timeout(Duration::from_secs(5)).connect(&server.url(None)).await?;
-        let has_stopped = Arc::new(AtomicBool::new(false));
-        let consumer = Consumer::builder(broker.name_servers()).group(group).inbox(Inbox::new(pool)).max_retries(0);
-        let consumer = consumer.with_state(server.clone()).on("ORDER_PAID", async move |server, tx, _: Msg<Value>| {
-            if !has_stopped.swap(true, Ordering::Relaxed) {
-                server.stop().unwrap();
-            }
-            PgPool::run(tx, "SELECT 1").await
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn statement_timeout_in_a_handler_uses_a_retry() {
+        let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+        let consumer =
+            Consumer::builder("127.0.0.1:1").group("red-packet").inbox(Inbox::new(file.open::<PgPool>().await));
+        let consumer = consumer.on("ORDER_PAID", async |tx: &mut Transaction<PgPool>, _: Msg<Value>| {
+            PgPool::run(tx, "SET LOCAL statement_timeout = 10").await?;
+            PgPool::run(tx, "SELECT pg_sleep(60)").await
         });
-        let consumer = if is_ordered { consumer.in_order() } else { consumer };
-        let counters = consumer.counters();
-        let outage = async {
-            eventually("two attempts", async || sample(&counters.samples(), "consumer_postponed_total", None) >= 2)
-                .await;
-            server.resume().unwrap();
-            eventually("the effect", async || sample(&counters.samples(), "consumer_handled_total", None) == 1).await;
-        };
-        Box::pin(consumer.run_until(outage)).await?;
-        assert_eq!(sample(&counters.samples(), "consumer_failed_total", None), 0, "{group}");
+        consumer.prepare().await.unwrap();
+        let result = consumer.deliver(paid(1)).await;
+        assert!(matches!(result, DeliveryResult::RetryLater(_)), "{result:?}");
     }
-    Ok(())
-}
 
-#[cfg(feature = "server-tests")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn message_that_keeps_causing_outages_fails_alone() {
-    use DeliveryResult::{Done, Duplicate, Postponed, RetryLater};
-    let file = Arc::new(ScratchDatabase::with_orders(DatabaseEngine::Postgres).await);
-    let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(Inbox::new(file.open::<PgPool>().await));
-    let consumer =
-        consumer.with_state(file.clone()).on_batch("ORDER_PAID", async |file, tx, batch: Vec<Msg<Value>>| {
-            if batch.iter().all(|paid| paid.body["order"] != 2) {
-                return Ok(());
-            }
-            // As in a crash, the connection is lost and the next transaction cannot write its inbox row.
-            let killed = PgPool::run(tx, "SELECT pg_terminate_backend(pg_backend_pid())").await;
-            file.run("ALTER TABLE checkback_inbox RENAME TO elsewhere").await;
-            killed
-        });
-    consumer.prepare().await.unwrap();
-    let mut results = Vec::new();
-    // The message causes one outage in its batch, and three alone.
-    for _ in 0..4 {
-        results = consumer.deliver_batch(vec![paid(1), paid(2), paid(3)]).await;
-        file.run("ALTER TABLE elsewhere RENAME TO checkback_inbox").await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn consumer_without_retries_survives_a_database_that_stops_in_its_handler() -> anyhow::Result<()> {
+        let broker = TestBroker::start().await?;
+        let producer = Producer::builder(broker.name_servers()).group("orders").send_timeout(LONG).build().await?;
+        producer.send(Message::new("ORDER_PAID", "{}")).await?;
+        let server = Arc::new(DatabaseServer::start(DatabaseKind::Postgres, &[])?);
+        for (group, is_ordered) in [("concurrent", false), ("ordered", true)] {
+            let pool = PgPoolOptions::new().acquire_timeout(Duration::from_secs(5)).connect(&server.url(None)).await?;
+            let has_stopped = Arc::new(AtomicBool::new(false));
+            let consumer = Consumer::builder(broker.name_servers()).group(group).inbox(Inbox::new(pool)).max_retries(0);
+            let consumer =
+                consumer.with_state(server.clone()).on("ORDER_PAID", async move |server, tx, _: Msg<Value>| {
+                    if !has_stopped.swap(true, Ordering::Relaxed) {
+                        server.stop().unwrap();
+                    }
+                    PgPool::run(tx, "SELECT 1").await
+                });
+            let consumer = if is_ordered { consumer.in_order() } else { consumer };
+            let counters = consumer.counters();
+            let outage = async {
+                eventually("two attempts", async || sample(&counters.samples(), "consumer_postponed_total", None) >= 2)
+                    .await;
+                server.resume().unwrap();
+                eventually("the effect", async || sample(&counters.samples(), "consumer_handled_total", None) == 1)
+                    .await;
+            };
+            Box::pin(consumer.run_until(outage)).await?;
+            assert_eq!(sample(&counters.samples(), "consumer_failed_total", None), 0, "{group}");
+        }
+        Ok(())
     }
-    assert!(matches!(results[..], [Duplicate, RetryLater(_), Postponed(_)]), "{results:?}");
-    assert_eq!(consumer.deliver(paid(3)).await, Done);
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn message_that_keeps_causing_outages_fails_alone() {
+        use DeliveryResult::{Done, Duplicate, Postponed, RetryLater};
+        let file = Arc::new(ScratchDatabase::with_orders(DatabaseEngine::Postgres).await);
+        let consumer =
+            Consumer::builder("127.0.0.1:1").group("red-packet").inbox(Inbox::new(file.open::<PgPool>().await));
+        let consumer =
+            consumer.with_state(file.clone()).on_batch("ORDER_PAID", async |file, tx, batch: Vec<Msg<Value>>| {
+                if batch.iter().all(|paid| paid.body["order"] != 2) {
+                    return Ok(());
+                }
+                // As in a crash, the connection is lost and the next transaction cannot write its inbox row.
+                let killed = PgPool::run(tx, "SELECT pg_terminate_backend(pg_backend_pid())").await;
+                file.run("ALTER TABLE checkback_inbox RENAME TO elsewhere").await;
+                killed
+            });
+        consumer.prepare().await.unwrap();
+        let mut results = Vec::new();
+        // The message causes one outage in its batch, and three alone.
+        for _ in 0..4 {
+            results = consumer.deliver_batch(vec![paid(1), paid(2), paid(3)]).await;
+            file.run("ALTER TABLE elsewhere RENAME TO checkback_inbox").await;
+        }
+        assert!(matches!(results[..], [Duplicate, RetryLater(_), Postponed(_)]), "{results:?}");
+        assert_eq!(consumer.deliver(paid(3)).await, Done);
+    }
 }

@@ -111,42 +111,47 @@ async fn handler_publishes_in_the_shard_of_its_message() {
 }
 
 #[cfg(feature = "server-tests")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopped_shard_does_not_hold_up_the_other() -> anyhow::Result<()> {
-    use mq_test_support::eventually;
-    use mq_testkit::database::{DatabaseKind, DatabaseServer};
-    use sqlx::{PgPool, postgres::PgPoolOptions};
+mod smoke {
+    use super::*;
 
-    use crate::producer::sample;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn stopped_shard_does_not_hold_up_the_other() -> anyhow::Result<()> {
+        use mq_test_support::eventually;
+        use mq_testkit::database::{DatabaseKind, DatabaseServer};
+        use sqlx::{PgPool, postgres::PgPoolOptions};
 
-    let broker = mq_embedded::TestBroker::start().await?;
-    let producer =
-        mq_client::Producer::builder(broker.name_servers()).group("orders").send_timeout(LONG).build().await?;
-    let message = |order: u64| Message::new("ORDER_PAID", format!(r#"{{"order":{order}}}"#));
-    producer.send(message(1)).await?;
-    let even = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
-    let server = DatabaseServer::start_with_tcp(DatabaseKind::Postgres, &[])?;
-    let setup = "CREATE TABLE orders (note TEXT); ALTER ROLE root PASSWORD 'secret'";
-    sqlx::raw_sql(setup).execute(&PgPool::connect(&server.url(Some("postgres"))).await?).await?;
-    // sqlx retries a refused TCP connection until this timeout.
-    let options = PgPoolOptions::new().acquire_timeout(Duration::from_secs(3600));
-    let odd = options.connect_lazy(&server.tcp_url("root:secret", "postgres"))?;
-    let inbox = Inbox::with_shards([even.open::<PgPool>().await, odd]).shard_by(shard_of);
-    let consumer = Consumer::builder(broker.name_servers()).group("red-packet").inbox(inbox).concurrency(1);
-    let consumer = consumer.max_retries(0).on("ORDER_PAID", insert_order::<PgPool>);
-    let counters = consumer.counters();
-    let count = |name: &'static str| sample(&counters.samples(), name, None);
-    let outage = async {
-        eventually("the start", async || count("consumer_handled_total") == 1).await;
-        server.stop().unwrap();
-        producer.send(message(3)).await.unwrap();
-        eventually("a postponed message", async || count("consumer_postponed_total") > 0).await;
-        producer.send(message(2)).await.unwrap();
-        eventually("the other shard's effect", async || count("consumer_handled_total") == 2).await;
-        assert!(counters.is_database_available());
-        server.resume().unwrap();
-        eventually("the postponed effect", async || count("consumer_handled_total") == 3).await;
-    };
-    Box::pin(consumer.run_until(Box::pin(outage))).await?;
-    Ok(())
+        use crate::producer::sample;
+
+        let broker = mq_embedded::TestBroker::start().await?;
+        let producer =
+            mq_client::Producer::builder(broker.name_servers()).group("orders").send_timeout(LONG).build().await?;
+        let message = |order: u64| Message::new("ORDER_PAID", format!(r#"{{"order":{order}}}"#));
+        producer.send(message(1)).await?;
+        let even = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+        let server = DatabaseServer::start_with_tcp(DatabaseKind::Postgres, &[])?;
+        let setup = "CREATE TABLE orders (note TEXT); ALTER ROLE root PASSWORD 'secret'";
+        sqlx::raw_sql(setup).execute(&PgPool::connect(&server.url(Some("postgres"))).await?).await?;
+        // sqlx retries a refused TCP connection until this timeout.
+        let options = PgPoolOptions::new().acquire_timeout(Duration::from_secs(3600));
+        let odd = options.connect_lazy(&server.tcp_url("root:secret", "postgres"))?;
+        let inbox = Inbox::with_shards([even.open::<PgPool>().await, odd]).shard_by(shard_of);
+        let consumer = Consumer::builder(broker.name_servers()).group("red-packet").inbox(inbox).concurrency(1);
+        let consumer = consumer.max_retries(0).on("ORDER_PAID", insert_order::<PgPool>);
+        let counters = consumer.counters();
+        let count = |name: &'static str| sample(&counters.samples(), name, None);
+        let outage = async {
+            eventually("the start", async || count("consumer_handled_total") == 1).await;
+            server.stop().unwrap();
+            producer.send(message(3)).await.unwrap();
+            eventually("a postponed message", async || count("consumer_postponed_total") > 0).await;
+            producer.send(message(2)).await.unwrap();
+            eventually("the other shard's effect", async || count("consumer_handled_total") == 2).await;
+            assert!(counters.is_database_available());
+            server.resume().unwrap();
+            eventually("the postponed effect", async || count("consumer_handled_total") == 3).await;
+        };
+        Box::pin(consumer.run_until(Box::pin(outage))).await?;
+        Ok(())
+    }
 }

@@ -153,6 +153,7 @@ mod postgres {
     use crate::databases::TestPoolOptions;
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL"]
     async fn first_read_only_error_discards_all_connections() {
         let database = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
         let broker = FakeBroker::start().await;
@@ -176,6 +177,7 @@ mod postgres {
     }
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL"]
     async fn one_silent_connection_replaces_all_idle_ones_of_the_pool() {
         let (_direct, proxy, database) = proxied(DatabaseEngine::Postgres).await;
         let broker = FakeBroker::start().await;

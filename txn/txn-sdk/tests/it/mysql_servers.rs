@@ -61,6 +61,7 @@ async fn replicated(primary: &DatabaseServer, other: &DatabaseServer) -> (Outbox
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn administrator_writes_nothing_to_a_read_only_replica() {
     let log = [("log-bin", "binlog"), ("sync-binlog", "1")];
     let primary = DatabaseServer::start_with_tcp(DatabaseKind::MariaDb, &log).unwrap();
@@ -92,6 +93,7 @@ async fn administrator_writes_nothing_to_a_read_only_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn relay_works_with_safe_updates() {
     let fixture = OutboxFixture::start(DatabaseEngine::MariaDb).await;
     let safe = TestPoolOptions { connections: 2, on_connect: Some("SET sql_safe_updates = 1") };
@@ -102,12 +104,14 @@ async fn relay_works_with_safe_updates() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn outbox_keeps_commit_order_with_snapshot_isolation() {
     let fixture = OutboxFixture::start_with(ScratchDatabase::strict().await, ClusterOptions::default()).await;
     Box::pin(assert_commit_order::<MySqlPool>(&fixture, None)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Galera"]
 async fn outbox_keeps_commit_order_on_two_galera_nodes() {
     let [first, second] = DatabaseServer::start_galera().unwrap();
     let (fixture, other) = Box::pin(replicated(&first, &second)).await;
@@ -115,6 +119,7 @@ async fn outbox_keeps_commit_order_on_two_galera_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL"]
 async fn outbox_keeps_commit_order_on_two_primaries_of_group_replication() {
     let [first, second] = start_group_replication().await;
     let (fixture, other) = Box::pin(replicated(&first, &second)).await;
@@ -123,6 +128,7 @@ async fn outbox_keeps_commit_order_on_two_primaries_of_group_replication() {
 
 /// A tombstone on another primary would abort the open transaction instead of waiting for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Galera"]
 async fn open_batch_survives_a_checkback_on_another_galera_node() {
     let [first, second] = DatabaseServer::start_galera().unwrap();
     let (fixture, other) = Box::pin(replicated(&first, &second)).await;
@@ -138,6 +144,7 @@ async fn open_batch_survives_a_checkback_on_another_galera_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Galera"]
 async fn checks_on_two_galera_nodes_do_not_abort_each_other() {
     const CONFLICTS: &str = "SELECT CAST(sum(variable_value) AS SIGNED) FROM information_schema.global_status
         WHERE variable_name IN ('wsrep_local_cert_failures', 'wsrep_local_bf_aborts')";
@@ -161,6 +168,7 @@ async fn checks_on_two_galera_nodes_do_not_abort_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL"]
 async fn inbox_repeats_a_transaction_that_loses_against_another_primary() {
     const DEPOSIT: &str = "UPDATE balance SET amount = amount + 1";
     const BALANCE: &str = "SELECT amount FROM balance";
@@ -212,6 +220,7 @@ async fn inbox_repeats_a_transaction_that_loses_against_another_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs seekdb"]
 async fn server_that_only_speaks_the_protocol_of_mysql_is_rejected() {
     // The server has only a Unix socket, and ends with this program.
     const SERVE: &str =
@@ -220,7 +229,7 @@ async fn server_that_only_speaks_the_protocol_of_mysql_is_rejected() {
     let log = directory.path().join("log");
     let mut python = Command::new(workspace().join("target/seekdb/bin/python"));
     python.args(["-c", SERVE]).current_dir(directory.path());
-    let mut seekdb = LoggedChild::new("seekdb, which `make test-databases` installs,", log.clone());
+    let mut seekdb = LoggedChild::new("seekdb, which `make test-slow` installs,", log.clone());
     seekdb.start(&mut python, TIMEOUT, |skipped_bytes| is_ready_in(&log, skipped_bytes)).unwrap();
 
     let url = format!("mysql://root@localhost/test?socket={}/db/run/sql.sock", directory.path().display());

@@ -257,37 +257,6 @@ async fn waiting_deliveries_of_a_revoked_queue_do_not_begin() -> Result<()> {
     Ok(Box::pin(consumer.in_order().concurrency(1).max_batch(2).run_until(rebalance)).await?)
 }
 
-#[cfg(feature = "server-tests")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn repeat_does_not_wait_for_other_deliveries() -> Result<()> {
-    let bank = Bank::start().await?;
-    bank.send_to_one_queue(&[("a", 1), ("a", 2)]).await?;
-    let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
-    let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
-    let begun = Arc::new(Mutex::new(Vec::<ReceivedMessage>::new()));
-    let repeated = CancellationToken::new();
-    let inbox = Inbox::new(file.open::<sqlx::PgPool>().await);
-    let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(inbox);
-    let consumer = consumer.with_state(Arc::new((begun.clone(), repeated.clone()))).on(
-        "BALANCE_CHANGED",
-        async |(begun, repeated), _, change: Msg<i64>| {
-            begun.lock().push(change.message);
-            if change.body == 2 {
-                repeated.cancelled().await;
-            }
-            anyhow::Ok(())
-        },
-    );
-    let repeat = Box::pin(async {
-        eventually("the second message", async || begun.lock().len() == 2).await;
-        let first = begun.lock()[0].clone();
-        let outcome = GroupConsumers::fetch(&admin, "ledger").await.unwrap().repeat(&first, "test").await;
-        assert_eq!(outcome, InboxRepeatOutcome::Handled);
-        repeated.cancel();
-    });
-    Ok(Box::pin(consumer.in_order().concurrency(1).run_until(repeat)).await?)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_that_stops_during_its_first_rebalance_commits_what_it_has_handled() -> Result<()> {
     let bank = Bank::start().await?;
@@ -307,4 +276,40 @@ async fn consumer_that_stops_during_its_first_rebalance_commits_what_it_has_hand
     let client = mq_client::Client::new(ClientOptions::new(&names))?;
     eventually("no lag", async || equal(client.lag("ledger", "WIDE").await.ok(), Some(0))).await;
     Ok(())
+}
+
+#[cfg(feature = "server-tests")]
+mod smoke {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn repeat_does_not_wait_for_other_deliveries() -> Result<()> {
+        let bank = Bank::start().await?;
+        bank.send_to_one_queue(&[("a", 1), ("a", 2)]).await?;
+        let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
+        let file = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+        let begun = Arc::new(Mutex::new(Vec::<ReceivedMessage>::new()));
+        let repeated = CancellationToken::new();
+        let inbox = Inbox::new(file.open::<sqlx::PgPool>().await);
+        let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(inbox);
+        let consumer = consumer.with_state(Arc::new((begun.clone(), repeated.clone()))).on(
+            "BALANCE_CHANGED",
+            async |(begun, repeated), _, change: Msg<i64>| {
+                begun.lock().push(change.message);
+                if change.body == 2 {
+                    repeated.cancelled().await;
+                }
+                anyhow::Ok(())
+            },
+        );
+        let repeat = Box::pin(async {
+            eventually("the second message", async || begun.lock().len() == 2).await;
+            let first = begun.lock()[0].clone();
+            let outcome = GroupConsumers::fetch(&admin, "ledger").await.unwrap().repeat(&first, "test").await;
+            assert_eq!(outcome, InboxRepeatOutcome::Handled);
+            repeated.cancel();
+        });
+        Ok(Box::pin(consumer.in_order().concurrency(1).run_until(repeat)).await?)
+    }
 }

@@ -87,16 +87,6 @@ async fn invalid_row_fails_its_insert<D: CallerDatabase>(engine: DatabaseEngine)
     }
 }
 
-#[cfg(feature = "server-tests")]
-#[tokio::test]
-async fn ordered_insert_needs_no_search_path() {
-    let fixture = OutboxFixture::start(DatabaseEngine::Postgres).await;
-    let schema: String = fixture.database.rows("SELECT current_schema()::text").await[0].try_get_by_index(0).unwrap();
-    let insert = ordered_insert(DatabaseEngine::Postgres, "a", "a1").replace("INTO ", &format!("INTO {schema}."));
-    fixture.commit(format!("SET LOCAL search_path = ''; {insert}")).await;
-    assert_eq!(fixture.waiting_rows().await, 1);
-}
-
 async fn inbox_skips_a_row_that_a_restore_has_put_back<D: TestDatabase>(engine: DatabaseEngine) {
     let fixture = OutboxFixture::start(engine).await;
     fixture.commit(plain_insert("1 1")).await;
@@ -219,4 +209,20 @@ async fn run_writer<D: CallerDatabase>(pool: &D, engine: DatabaseEngine, writer:
         }
     }
     committed
+}
+
+#[cfg(feature = "server-tests")]
+mod smoke {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs PostgreSQL"]
+    async fn ordered_insert_needs_no_search_path() {
+        let fixture = OutboxFixture::start(DatabaseEngine::Postgres).await;
+        let schema: String =
+            fixture.database.rows("SELECT current_schema()::text").await[0].try_get_by_index(0).unwrap();
+        let insert = ordered_insert(DatabaseEngine::Postgres, "a", "a1").replace("INTO ", &format!("INTO {schema}."));
+        fixture.commit(format!("SET LOCAL search_path = ''; {insert}")).await;
+        assert_eq!(fixture.waiting_rows().await, 1);
+    }
 }

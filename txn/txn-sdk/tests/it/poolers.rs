@@ -4,7 +4,7 @@ use mq_testkit::{
     database::{DatabaseKind, SharedDatabaseServer},
     pgbouncer::{
         PgBouncer,
-        PgBouncerVersion::{self, Latest, System},
+        PgBouncerVersion::{self, Debian13, System},
     },
 };
 use sea_orm::DatabaseConnection;
@@ -40,11 +40,12 @@ async fn start<D: TestDatabase>(shop: &ScratchDatabase) -> Result<(), DatabaseEr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 async fn the_sdk_works_in_session_mode_and_with_tracked_statements() {
     let set_ups: [(_, &[_], _); 3] = [
         (System, &[SESSION, "default_pool_size = 50"], CACHE),
-        (Latest, &[SESSION, "default_pool_size = 50"], NO_CACHE),
-        (Latest, &[TRANSACTION, TRACKED], CACHE),
+        (Debian13, &[SESSION, "default_pool_size = 50"], NO_CACHE),
+        (Debian13, &[TRANSACTION, TRACKED], CACHE),
     ];
     for (version, settings, cache) in set_ups {
         let (_pooler, url) = pooled(version, settings, cache).await;
@@ -56,16 +57,17 @@ async fn the_sdk_works_in_session_mode_and_with_tracked_statements() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 async fn the_start_fails_where_clients_share_untracked_statements() {
     let set_ups: [(_, &[_], _); 8] = [
         (System, &[TRANSACTION], NO_CACHE),
-        (Latest, &[TRANSACTION, UNTRACKED], NO_CACHE),
-        (Latest, &[TRANSACTION, UNTRACKED], CACHE),
-        (Latest, &[TRANSACTION, TRACKED], NO_CACHE),
-        (Latest, &[TRANSACTION, UNTRACKED, "default_pool_size = 1"], CACHE),
-        (Latest, &[TRANSACTION, UNTRACKED, "server_round_robin = 1"], CACHE),
-        (Latest, &[TRANSACTION, UNTRACKED, "server_reset_query_always = 1"], CACHE),
-        (Latest, &[SESSION, "server_reset_query ="], CACHE),
+        (Debian13, &[TRANSACTION, UNTRACKED], NO_CACHE),
+        (Debian13, &[TRANSACTION, UNTRACKED], CACHE),
+        (Debian13, &[TRANSACTION, TRACKED], NO_CACHE),
+        (Debian13, &[TRANSACTION, UNTRACKED, "default_pool_size = 1"], CACHE),
+        (Debian13, &[TRANSACTION, UNTRACKED, "server_round_robin = 1"], CACHE),
+        (Debian13, &[TRANSACTION, UNTRACKED, "server_reset_query_always = 1"], CACHE),
+        (Debian13, &[SESSION, "server_reset_query ="], CACHE),
     ];
     for (version, settings, cache) in set_ups {
         let (_pooler, url) = pooled(version, settings, cache).await;
@@ -78,8 +80,9 @@ async fn the_start_fails_where_clients_share_untracked_statements() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 async fn a_statement_that_another_client_has_left_gives_the_same_error() {
-    let (_pooler, url) = pooled(Latest, &[TRANSACTION, UNTRACKED, "default_pool_size = 1"], CACHE).await;
+    let (_pooler, url) = pooled(Debian13, &[TRANSACTION, UNTRACKED, "default_pool_size = 1"], CACHE).await;
     let mut other = PgConnection::connect(&url).await.unwrap();
     other.execute(sqlx::query("SELECT 1")).await.unwrap();
     let started = start::<PgPool>(&ScratchDatabase::at(DatabaseEngine::Postgres, url).await).await;

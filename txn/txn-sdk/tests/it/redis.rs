@@ -49,61 +49,66 @@ async fn seller(broker: &FakeBroker, redis: &ConnectionManager) -> TxnProducer<C
     builder.checker(move |request| check_reservation(checker_connection.clone(), request)).build().await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reservation_and_its_checkback_never_both_win() {
-    let server = tokio::task::spawn_blocking(RedisServer::start).await.unwrap().unwrap();
-    let client = redis::Client::open(server.url()).unwrap();
-    let config = redis::aio::ConnectionManagerConfig::new()
-        .set_response_timeout(Some(Duration::from_secs(60)))
-        .set_number_of_retries(1);
-    let redis = ConnectionManager::new_with_config(client, config).await.unwrap();
-    let () = redis::cmd("SET").arg(KEYS[1]).arg(60).query_async(&mut redis.clone()).await.unwrap();
-    let broker = FakeBroker::start().await;
-    let txn = seller(&broker, &redis).await;
-    txn.registered().await.unwrap();
-
-    let (mut reserved, mut fenced) = (0, 0);
-    for index in 0..80 {
-        let pending = txn.begin_with(message()).await.unwrap();
-        let id = pending.receipt().transaction_id;
-        // The broker asks while the reservation is on its way, now and then before it.
-        if index % 4 == 0 {
-            broker.check(index).await;
-        }
-        let (done, request) = tokio::join!(call(&redis, RESERVE, id), broker.check(index));
-        let expected = match done.unwrap().as_str() {
-            "reserved" => {
-                pending.commit().await;
-                assert_eq!(broker.last().ends, [Verdict::Commit]);
-                reserved += 1;
-                Verdict::Commit
-            }
-            "fenced" => {
-                pending.leave_to_checkback(); // the checkback has told the broker
-                fenced += 1;
-                Verdict::Rollback
-            }
-            output_text => panic!("{output_text}"),
-        };
-        assert_eq!((request, broker.check(index).await), (expected, expected), "{index}");
-    }
-    assert!(reserved > 0 && fenced >= 20, "{reserved} reserved, {fenced} fenced");
-    let left: i64 = redis::cmd("GET").arg(KEYS[1]).query_async(&mut redis.clone()).await.unwrap();
-    assert_eq!((left + reserved, broker.published().len() as i64), (60, reserved));
-    txn.shutdown().await;
-
-    // Another instance responds for this one; while the store does not respond, the verdict is unknown.
-    let other = seller(&broker, &redis).await;
-    assert_eq!(broker.check(0).await, Verdict::Rollback, "it was asked before it reserved");
-    drop(server);
-    assert_eq!(broker.check(1).await, Verdict::Unknown);
-    other.shutdown().await;
-}
-
 #[test]
 fn the_page_shows_these_scripts() {
     let page = std::fs::read_to_string(workspace().join("docs/how-to/rust/redis.md")).unwrap();
     for script in [RESERVE, CHECK] {
         assert!(page.contains(script.trim()), "docs/how-to/rust/redis.md has no longer:\n{script}");
+    }
+}
+
+mod needs_redis {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs Redis"]
+    async fn a_reservation_and_its_checkback_never_both_win() {
+        let server = tokio::task::spawn_blocking(RedisServer::start).await.unwrap().unwrap();
+        let client = redis::Client::open(server.url()).unwrap();
+        let config = redis::aio::ConnectionManagerConfig::new()
+            .set_response_timeout(Some(Duration::from_secs(60)))
+            .set_number_of_retries(1);
+        let redis = ConnectionManager::new_with_config(client, config).await.unwrap();
+        let () = redis::cmd("SET").arg(KEYS[1]).arg(60).query_async(&mut redis.clone()).await.unwrap();
+        let broker = FakeBroker::start().await;
+        let txn = seller(&broker, &redis).await;
+        txn.registered().await.unwrap();
+
+        let (mut reserved, mut fenced) = (0, 0);
+        for index in 0..80 {
+            let pending = txn.begin_with(message()).await.unwrap();
+            let id = pending.receipt().transaction_id;
+            // The broker asks while the reservation is on its way, now and then before it.
+            if index % 4 == 0 {
+                broker.check(index).await;
+            }
+            let (done, request) = tokio::join!(call(&redis, RESERVE, id), broker.check(index));
+            let expected = match done.unwrap().as_str() {
+                "reserved" => {
+                    pending.commit().await;
+                    assert_eq!(broker.last().ends, [Verdict::Commit]);
+                    reserved += 1;
+                    Verdict::Commit
+                }
+                "fenced" => {
+                    pending.leave_to_checkback(); // the checkback has told the broker
+                    fenced += 1;
+                    Verdict::Rollback
+                }
+                output_text => panic!("{output_text}"),
+            };
+            assert_eq!((request, broker.check(index).await), (expected, expected), "{index}");
+        }
+        assert!(reserved > 0 && fenced >= 20, "{reserved} reserved, {fenced} fenced");
+        let left: i64 = redis::cmd("GET").arg(KEYS[1]).query_async(&mut redis.clone()).await.unwrap();
+        assert_eq!((left + reserved, broker.published().len() as i64), (60, reserved));
+        txn.shutdown().await;
+
+        // Another instance responds for this one; while the store does not respond, the verdict is unknown.
+        let other = seller(&broker, &redis).await;
+        assert_eq!(broker.check(0).await, Verdict::Rollback, "it was asked before it reserved");
+        drop(server);
+        assert_eq!(broker.check(1).await, Verdict::Unknown);
+        other.shutdown().await;
     }
 }

@@ -167,6 +167,7 @@ async fn only_an_outage_or_an_open_transaction_restarts_the_count_of_checks<D: T
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn a_check_beyond_the_clients_limit_reports_the_outage_too() {
     const MAX_CHECKS: usize = 256;
     let broker = FakeBroker::start().await;
@@ -187,6 +188,7 @@ async fn a_check_beyond_the_clients_limit_reports_the_outage_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn at_the_connection_limit_transactions_commit_and_a_new_standby_is_noticed() {
     let (broker, server) = (FakeBroker::start().await, DatabaseServer::start(DatabaseKind::Postgres, &[]).unwrap());
     let admin = ScratchDatabase::at(DatabaseEngine::Postgres, server.url(None)).await;
@@ -206,6 +208,7 @@ async fn at_the_connection_limit_transactions_commit_and_a_new_standby_is_notice
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs database servers"]
 async fn rows_of_a_server_that_restarts_read_only_prove_nothing() {
     let mut observed = Vec::new();
     for (kind, engine) in [
@@ -260,6 +263,7 @@ async fn rows_of_a_server_that_restarts_read_only_prove_nothing() {
 
 /// `read_only` does not stop a privileged user's writes, so only the server's role stops this relay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn relay_publishes_no_row_of_a_read_only_server() {
     const CONNECTIONS: &str = "SELECT CAST(variable_value AS SIGNED) FROM information_schema.global_status
         WHERE variable_name = 'CONNECTIONS'";
@@ -284,6 +288,7 @@ async fn relay_publishes_no_row_of_a_read_only_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn watcher_does_not_publish_a_commit_that_only_a_demoted_primary_has() {
     let (broker, pair) = (FakeBroker::start().await, PostgresPrimaryAndStandby::start().await);
     let database = pair.shop.open::<PgPool>().await;
@@ -306,6 +311,7 @@ async fn watcher_does_not_publish_a_commit_that_only_a_demoted_primary_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn status_of_the_new_primary_does_not_count_for_a_connection_to_the_old_one() {
     let (broker, pair) = (FakeBroker::start().await, PostgresPrimaryAndStandby::start().await);
     let address = CuttingProxy::start(pair.shop.url()).unwrap();
@@ -350,6 +356,7 @@ impl Drop for PausedProcess {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn a_connected_standby_that_hangs_confirms_no_tombstone_and_no_relayed_message() {
     let (broker, pair) = (FakeBroker::start().await, PostgresPrimaryAndStandby::start().await);
     let database = pair.shop.open::<PgPool>().await;
@@ -381,6 +388,7 @@ async fn a_connected_standby_that_hangs_confirms_no_tombstone_and_no_relayed_mes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn an_outage_that_outlasts_all_checks_is_settled_without_an_operator() {
     const CHECKS: u32 = 30;
     let (cluster, pair) =
@@ -416,6 +424,7 @@ async fn an_outage_that_outlasts_all_checks_is_settled_without_an_operator() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn a_role_that_cannot_read_the_standbys_position_is_rejected_with_the_grant_that_it_needs() {
     let (broker, pair) = (FakeBroker::start().await, PostgresPrimaryAndStandby::start().await);
     pair.shop.run("CREATE ROLE service LOGIN; GRANT ALL ON SCHEMA public TO service").await;
@@ -432,6 +441,7 @@ async fn a_role_that_cannot_read_the_standbys_position_is_rejected_with_the_gran
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
 async fn a_commit_whose_semi_synchronous_wait_timed_out_is_in_doubt_until_the_replica_returns() {
     let port = free_ports::<1>().unwrap()[0].to_string();
     let network = [("skip-networking", "0"), ("bind-address", "127.0.0.1"), ("port", port.as_str())];

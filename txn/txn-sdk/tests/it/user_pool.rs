@@ -81,24 +81,24 @@ async fn hooks_of_the_pool_run_for_each_transaction() {
     eventually("three releases", async || releases.load(Ordering::Relaxed) == 3).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cancelled_call_leaves_no_transaction_in_the_pool() {
-    use DatabaseEngine::{MariaDb, Postgres, Sqlite};
+crate::databases::on_each_engine!(
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    cancelled_call_leaves_no_transaction_in_the_pool
+);
+
+async fn cancelled_call_leaves_no_transaction_in_the_pool(engine: DatabaseEngine) {
     use sea_orm::{ConnectionTrait, DatabaseConnection};
-    let engines: &[_] = if cfg!(feature = "server-tests") { &[Sqlite, MariaDb, Postgres] } else { &[Sqlite] };
-    for engine in engines {
-        let broker = FakeBroker::start().await;
-        let shop = ScratchDatabase::with_orders(*engine).await;
-        let pool = shop.open_as::<DatabaseConnection>(ONE_CONNECTION).await;
-        let txn = producer(&broker, pool.clone(), LONG).await;
-        for polls in 1.. {
-            let is_done =
-                Box::pin(dropped_after(polls, async { txn.begin().await.unwrap().commit().await.unwrap() })).await;
-            pool.execute_unprepared(INSERT_ORDER).await.unwrap();
-            assert_eq!(shop.orders().await, i64::try_from(polls).unwrap(), "{engine:?}");
-            if is_done {
-                break;
-            }
+    let broker = FakeBroker::start().await;
+    let shop = ScratchDatabase::with_orders(engine).await;
+    let pool = shop.open_as::<DatabaseConnection>(ONE_CONNECTION).await;
+    let txn = producer(&broker, pool.clone(), LONG).await;
+    for polls in 1.. {
+        let is_done =
+            Box::pin(dropped_after(polls, async { txn.begin().await.unwrap().commit().await.unwrap() })).await;
+        pool.execute_unprepared(INSERT_ORDER).await.unwrap();
+        assert_eq!(shop.orders().await, i64::try_from(polls).unwrap(), "{engine:?}");
+        if is_done {
+            break;
         }
     }
 }
@@ -110,6 +110,7 @@ mod mariadb {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MariaDB"]
     async fn producer_and_consumers_add_at_most_four_connections() {
         const SESSIONS: &str =
             "SELECT count(*) FROM information_schema.processlist WHERE db = DATABASE() AND user <> 'root'";
@@ -126,6 +127,7 @@ mod mariadb {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MariaDB"]
     async fn order_key_is_created_while_the_pool_is_exhausted() {
         let broker = FakeBroker::start().await;
         broker.offer("predecessors");
@@ -138,6 +140,7 @@ mod mariadb {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MariaDB"]
     async fn handlers_that_also_use_the_pool_do_not_wait_for_each_other() {
         let shop = ScratchDatabase::with_orders(DatabaseEngine::MariaDb).await;
         let pool = shop.open_as::<MySqlPool>(TestPoolOptions { connections: 2, on_connect: None }).await;

@@ -77,32 +77,37 @@ async fn the_watcher_looks_less_often_for_an_older_marker() {
 }
 
 #[cfg(feature = "server-tests")]
-#[tokio::test]
-async fn the_watcher_trusts_a_tombstone_only_in_its_own_postgres_database() {
-    set_uptime(0);
-    let shop = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
-    let pool = shop.open::<sqlx::PgPool>().await;
-    let broker = Arc::new(AcknowledgingBroker);
-    let options = MarkerOptions::default();
-    let building = TxnProducer::simulated(
-        broker,
-        "order-service",
-        &["ORDER_PAID"],
-        pool.clone(),
-        options,
-        PublishMode::HalfMessages,
-    );
-    let txn = Box::pin(building).await.unwrap();
-    let tasks = txn.background_tasks();
-    let mut tx = pool.begin().await.unwrap();
-    txn.publish_in(&mut tx, message()).await.unwrap();
-    tx.commit().await.unwrap();
-    shop.run("UPDATE checkback_marker SET state = 2").await;
-    let toggle_id = "UPDATE checkback_database SET id = set_byte(id, 0, 255 - get_byte(id, 0))";
-    shop.run(toggle_id).await;
-    assert!(matches!(tasks.run_watcher().await, Err(DatabaseError::DatabaseChanged)));
-    shop.run(toggle_id).await;
-    set_uptime(1000);
-    tasks.run_watcher().await.unwrap();
-    assert_eq!(sample(&txn.counters(), "txn_outcome_total", Some("rolled_back")), 1);
+mod smoke {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs PostgreSQL"]
+    async fn the_watcher_trusts_a_tombstone_only_in_its_own_postgres_database() {
+        set_uptime(0);
+        let shop = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+        let pool = shop.open::<sqlx::PgPool>().await;
+        let broker = Arc::new(AcknowledgingBroker);
+        let options = MarkerOptions::default();
+        let building = TxnProducer::simulated(
+            broker,
+            "order-service",
+            &["ORDER_PAID"],
+            pool.clone(),
+            options,
+            PublishMode::HalfMessages,
+        );
+        let txn = Box::pin(building).await.unwrap();
+        let tasks = txn.background_tasks();
+        let mut tx = pool.begin().await.unwrap();
+        txn.publish_in(&mut tx, message()).await.unwrap();
+        tx.commit().await.unwrap();
+        shop.run("UPDATE checkback_marker SET state = 2").await;
+        let toggle_id = "UPDATE checkback_database SET id = set_byte(id, 0, 255 - get_byte(id, 0))";
+        shop.run(toggle_id).await;
+        assert!(matches!(tasks.run_watcher().await, Err(DatabaseError::DatabaseChanged)));
+        shop.run(toggle_id).await;
+        set_uptime(1000);
+        tasks.run_watcher().await.unwrap();
+        assert_eq!(sample(&txn.counters(), "txn_outcome_total", Some("rolled_back")), 1);
+    }
 }

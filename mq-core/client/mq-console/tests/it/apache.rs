@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::test_console::{GROUP, HandledBodies, TOPIC, TestConsole, column, problem, rows};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Apache RocketMQ"]
 async fn only_checkback_pages_fail_when_the_broker_is_apaches() {
     let apache = ApacheCluster::start(LOW_IDLE_CPU, &[TOPIC]).await.unwrap();
     let console = TestConsole::connect(ConsoleOptions {

@@ -257,6 +257,7 @@ mod several_names {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_later_start_can_only_add_names() {
         let directory = tempfile::tempdir().unwrap();
         let two = LocalCluster::up_with(directory.path(), "--brokers=2");
@@ -279,6 +280,7 @@ mod several_names {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn tools_show_the_outcome_of_a_drain() {
         let directory = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::up_with(directory.path(), "--brokers=2");

@@ -57,28 +57,33 @@ fn flood(broker: SocketAddr, command: &Command) -> TcpStream {
     }
 }
 
-#[test]
-fn peers_that_never_read_cost_the_broker_a_bounded_amount_of_memory() {
-    let store = tempfile::tempdir().expect("a directory");
-    let mq = MqProcess::up(store.path(), &[]);
-    let (broker, address) = (mq.broker(), mq.broker().to_string());
-    let to = ["--addr", &address, "--topic", TOPIC, "--queues", "1", "--warmup", "0"];
-    let (filled, output) =
-        run_mq_for_stderr(&[&["bench", "send", "--size", "8192", "--count", "4000"][..], &to].concat());
-    assert!(filled, "{output}");
-    for (name, request) in [("send", send as fn(usize) -> Command), ("pull", pull), ("pop", pop)] {
-        let before = mq.anonymous_memory_kib();
-        let peers: Vec<_> = (0..PEERS)
-            .map(|peer| std::thread::spawn(move || flood(broker, &request(peer))))
-            .collect::<Vec<_>>()
-            .into_iter()
-            .map(|thread| thread.join().expect("a peer"))
-            .collect();
-        let after = mq.anonymous_memory_kib();
-        println!("{name}: {before} KiB before {PEERS} peers that never read, {after} KiB with them");
-        let bound = before + PEERS as u64 * MAX_KIB_PER_PEER + MAX_OVERHEAD_KIB;
-        assert!(after < bound, "{name}: {after} KiB, more than {bound}");
-        let (served, output) = run_mq_for_stderr(&[&["bench", "send", "--count", "100"][..], &to].concat());
-        assert!(served, "others are served while {} peers never read: {output}", peers.len());
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn peers_that_never_read_cost_the_broker_a_bounded_amount_of_memory() {
+        let store = tempfile::tempdir().expect("a directory");
+        let mq = MqProcess::up(store.path(), &[]);
+        let (broker, address) = (mq.broker(), mq.broker().to_string());
+        let to = ["--addr", &address, "--topic", TOPIC, "--queues", "1", "--warmup", "0"];
+        let (filled, output) =
+            run_mq_for_stderr(&[&["bench", "send", "--size", "8192", "--count", "4000"][..], &to].concat());
+        assert!(filled, "{output}");
+        for (name, request) in [("send", send as fn(usize) -> Command), ("pull", pull), ("pop", pop)] {
+            let before = mq.anonymous_memory_kib();
+            let peers: Vec<_> = (0..PEERS)
+                .map(|peer| std::thread::spawn(move || flood(broker, &request(peer))))
+                .collect::<Vec<_>>()
+                .into_iter()
+                .map(|thread| thread.join().expect("a peer"))
+                .collect();
+            let after = mq.anonymous_memory_kib();
+            println!("{name}: {before} KiB before {PEERS} peers that never read, {after} KiB with them");
+            let bound = before + PEERS as u64 * MAX_KIB_PER_PEER + MAX_OVERHEAD_KIB;
+            assert!(after < bound, "{name}: {after} KiB, more than {bound}");
+            let (served, output) = run_mq_for_stderr(&[&["bench", "send", "--count", "100"][..], &to].concat());
+            assert!(served, "others are served while {} peers never read: {output}", peers.len());
+        }
     }
 }

@@ -248,6 +248,7 @@ fn doctor_checks_the_bucket_and_the_key_file() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs the feature `s3`")]
 fn doctor_says_when_a_bucket_has_no_credentials() {
     let store = tempfile::tempdir().unwrap();
     for key in ["", "key"] {

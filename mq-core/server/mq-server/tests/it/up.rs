@@ -145,18 +145,23 @@ fn rejected_one_way_request_is_logged() {
     assert!(mq.stop().success());
 }
 
-#[test]
-fn broker_advertises_its_routable_address_when_bound_to_all() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = |name: &str| directory.path().join(name).to_str().expect("a plain path").to_owned();
-    std::fs::write(path("broker.conf"), "bindAddress=0.0.0.0").expect("written");
-    // A machine of its own, with one address and a default route.
-    let host = "ip link set lo up && ip address add 10.1.2.3 dev lo && ip route add default dev lo src 10.1.2.3 && exec \"$0\" \"$@\"";
-    let (conf, store) = (path("broker.conf"), path("store"));
-    let arguments = ["up", "--insecure", "-c", &conf, "--store", &store, "--port", "0", "--namesrv-port", "0"];
-    let mq = MqProcess::up_in_namespace(host, &arguments);
-    for server in [mq.broker(), mq.address("name server ")] {
-        assert_eq!(server.ip().to_string(), "10.1.2.3");
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs a network namespace"]
+    fn broker_advertises_its_routable_address_when_bound_to_all() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| directory.path().join(name).to_str().expect("a plain path").to_owned();
+        std::fs::write(path("broker.conf"), "bindAddress=0.0.0.0").expect("written");
+        // A machine of its own, with one address and a default route.
+        let host = "ip link set lo up && ip address add 10.1.2.3 dev lo && ip route add default dev lo src 10.1.2.3 && exec \"$0\" \"$@\"";
+        let (conf, store) = (path("broker.conf"), path("store"));
+        let arguments = ["up", "--insecure", "-c", &conf, "--store", &store, "--port", "0", "--namesrv-port", "0"];
+        let mq = MqProcess::up_in_namespace(host, &arguments);
+        for server in [mq.broker(), mq.address("name server ")] {
+            assert_eq!(server.ip().to_string(), "10.1.2.3");
+        }
+        assert!(mq.stop().success());
     }
-    assert!(mq.stop().success());
 }

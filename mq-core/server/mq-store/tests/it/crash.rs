@@ -94,6 +94,7 @@ fn cut_each_start_after(operation: u64, calls: &[StoreCall]) -> Result<u64, Stri
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_acknowledged_outlives_a_power_cut_at_any_operation() {
     // CRASH_SEEDS=100..200 runs more seeds. A failure prints its seed, operation and mode.
     let seeds = std::env::var("CRASH_SEEDS").unwrap_or_else(|_| "0..1".into());

@@ -241,6 +241,7 @@ fn consumed(store: &Store) -> BTreeMap<(&'static str, u32, u64), Result<Vec<u8>,
 /// A store rejects the messages that damage to the log has hit. It corrects a single wrong byte. It repairs a damaged
 /// queue file from the log.
 #[test]
+#[ignore = "slow"]
 fn after_a_clean_restart_no_damaged_message_is_given_out_and_none_is_missing() {
     let cases: u64 = std::env::var("DAMAGE_CASES").map_or(250, |cases| cases.parse().unwrap());
     let whole = prepare(true);

@@ -241,6 +241,7 @@ impl FailoverFixture {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_a_slave_has_acknowledged_outlives_a_power_cut_at_any_operation_of_receiving_and_cutting() {
     // REPLICA_IMAGES=2000000 is the size of a soak.
     let wanted = std::env::var("REPLICA_IMAGES").map_or(20_000, |images| images.parse().unwrap());

@@ -17,12 +17,13 @@ struct NetworkNamespace(Child);
 
 impl NetworkNamespace {
     fn create() -> Result<Self> {
+        mq_testkit::programs::ensure_declared("root")?;
         let mut shell = Command::new("unshare");
         shell.args(["--net", "sh", "-ec", "ip link set lo up; echo ready; exec cat"]);
         let mut holder = Self(shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("no `unshare`")?);
         let mut line = String::new();
         BufReader::new(holder.0.stdout.take().expect("it is piped")).read_line(&mut line)?;
-        ensure!(line == "ready\n", "network namespaces need root, and the `ip` that `make hosts` installs");
+        ensure!(line == "ready\n", "network namespaces need root, and the `ip` that `make servers` installs");
         Ok(holder)
     }
 

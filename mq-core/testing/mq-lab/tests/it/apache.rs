@@ -369,21 +369,25 @@ async fn continues_with(first: BrokerKind, end: StopMode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Apache RocketMQ"]
 async fn store_moves_from_apache_and_back_when_closed_cleanly() {
     continues_with(BrokerKind::Apache, StopMode::Clean).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Apache RocketMQ"]
 async fn store_moves_from_apache_when_killed() {
     continues_with(BrokerKind::Apache, StopMode::Kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Apache RocketMQ"]
 async fn store_moves_to_apache_and_back_when_closed_cleanly() {
     continues_with(BrokerKind::Ours, StopMode::Clean).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Apache RocketMQ"]
 async fn store_moves_to_apache_when_killed() {
     continues_with(BrokerKind::Ours, StopMode::Kill).await;
 }

@@ -3,12 +3,14 @@
 use std::process::{Command, Stdio};
 
 use mq_testkit::process::mq_binary;
+use mq_testkit::programs::assert_declared;
 
 /// The laboratory's brokers have log files of 1 GiB, which take seconds to reserve in memory.
 const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
 
 /// Returns what a benchmark prints. It must succeed, and remove its files.
 fn run_bench(line: &str) -> String {
+    assert_declared("PostgreSQL");
     let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
     let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
         .arg("bench")
@@ -25,18 +27,21 @@ fn run_bench(line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, and is slow"]
 fn commit_order_is_measured() {
     let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --warmup 0 --workers 4");
     assert_eq!(table.matches(" beside ").count(), 3, "{table}");
 }
 
 #[test]
-fn outbox_is_judged_beside_a_polled_one() {
+#[ignore = "needs PostgreSQL, and is slow"]
+fn outbox_is_measured_beside_a_polled_one() {
     let table = run_bench("txn --only outbox --runs 1 --seconds 2 --warmup 0 --workers 4");
     assert_eq!(table.matches(" beside a polled outbox").count(), 4, "{table}");
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, and is slow"]
 fn relay_is_measured() {
     let table = run_bench("languages --only relay --runs 1 --seconds 1 --backlog 500 --dead-rows 1000");
     assert_eq!(table.matches("two idle relays").count(), 2, "{table}");
@@ -44,13 +49,15 @@ fn relay_is_measured() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, and is slow"]
 fn inbox_is_measured() {
     let table = run_bench("inbox --only postgres --runs 1 --seconds 1 --backlog 100000");
     assert_eq!(table.matches(" beside `on`").count(), 4, "{table}");
 }
 
 #[test]
-fn expiry_under_load_is_judged() {
+#[ignore = "needs PostgreSQL, and is slow"]
+fn expiry_under_load_is_measured() {
     let table =
         run_bench("expiry --only rate --engine postgres --runs 1 --seconds 1 --backlog 100000 --full-rows 200000");
     assert_eq!(table.matches("rows that expire").count(), 2, "{table}");

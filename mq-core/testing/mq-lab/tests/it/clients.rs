@@ -113,39 +113,50 @@ fn every_scenario_passes(client: &str, min_passed: usize, program: impl FnOnce(&
 }
 
 #[test]
-fn the_official_java_client_5_works_with_json_headers() {
-    let program = |home: &Path| java("java-clients/java-clients.jar", "JSON", home);
-    every_scenario_passes("Java 5.3.3, JSON headers", 31, program);
-}
-
-#[test]
+#[ignore = "needs an official client"]
 fn the_official_java_client_5_works_with_binary_headers() {
     let program = |home: &Path| java("java-clients/java-clients.jar", "ROCKETMQ", home);
     every_scenario_passes("Java 5.3.3, binary headers", 31, program);
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn the_official_java_client_4_works() {
     let program = |home: &Path| java("java-clients-4/java-clients.jar", "JSON", home);
     every_scenario_passes("Java 4.9.8", 28, program);
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn the_official_go_client_works() {
     every_scenario_passes("Go 2.1.2", 18, go);
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn the_official_cpp_client_works_through_its_python_package() {
     every_scenario_passes("C++ 2.1.8, Python package", 9, cpp);
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn the_node_client_works() {
     every_scenario_passes("Node, ali-ons 3.12.0", 4, node);
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn a_spring_boot_service_works() {
     every_scenario_passes("Spring Boot 3.5.16", 9, |home| java("spring-clients/spring-clients.jar", "JSON", home));
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs the Java client"]
+    fn the_official_java_client_5_works_with_json_headers() {
+        let program = |home: &Path| java("java-clients/java-clients.jar", "JSON", home);
+        every_scenario_passes("Java 5.3.3, JSON headers", 31, program);
+    }
 }

@@ -35,6 +35,7 @@ fn every_call_passes(class: &str, calls: usize, mq: &MqProcess, home: &Path, env
 }
 
 #[test]
+#[ignore = "needs mqadmin"]
 fn every_page_of_the_dashboard_gets_what_it_shows() {
     let directory = TempDir::new().unwrap();
     let configuration = format!("{}brokerName=broker-a\ntraceTopicEnable=true\n", super::SHORT_TIMES);
@@ -45,6 +46,7 @@ fn every_page_of_the_dashboard_gets_what_it_shows() {
 }
 
 #[test]
+#[ignore = "needs mqadmin"]
 fn the_page_for_access_lists_changes_users_over_tls() {
     let broker = SecuredBroker::start(&[]);
     let home = broker.directory.path();

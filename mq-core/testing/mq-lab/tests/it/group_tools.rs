@@ -79,6 +79,7 @@ impl GroupMqadminFixture {
 }
 
 #[test]
+#[ignore = "needs mqadmin"]
 fn mqadmin_reads_the_controller_hands_over_and_forgets_a_dead_replica() {
     let group = ReplicaGroup::start(TempDir::new().unwrap(), &GroupOptions::default()).unwrap();
     let tools = MqadminJvm::start(&group.directory, &group.name_servers());

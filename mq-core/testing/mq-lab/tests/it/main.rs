@@ -44,5 +44,5 @@ fn times(usual: u32) -> u32 {
 }
 
 fn replay(test: &str, seed: u64) -> String {
-    format!("REPLAY: TEST_SEED={seed} cargo test -p mq-lab --test it {test} -- --nocapture")
+    format!("REPLAY: TEST_SEED={seed} cargo test -p mq-lab --test it {test} -- --include-ignored --nocapture")
 }

@@ -109,7 +109,7 @@ fn every_alert_has_a_test_and_a_section_in_the_guide() {
 }
 
 #[test]
-#[ignore = "needs Prometheus: make test-monitoring"]
+#[ignore = "needs Prometheus"]
 fn prometheus_has_data_for_every_panel_and_alerts_only_after_a_fault() -> Result<()> {
     let bucket = tempfile::tempdir()?;
     let configuration = format!(

@@ -392,6 +392,7 @@ fn fault(fixture: &MqadminFixture, row: &MqadminTestCase, output: &str) -> Optio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mqadmin"]
 async fn every_mqadmin_command_prints_its_expected_output() {
     let directory = TempDir::new().unwrap();
     let files = TempDir::new().unwrap();

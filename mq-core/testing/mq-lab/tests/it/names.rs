@@ -41,6 +41,7 @@ fn send(sender: &SecurityOptions, broker: SocketAddr, topic: &str) -> Result<i32
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_added_name_has_the_definitions_of_the_cluster() {
     for (replicas, flags) in [(0, &[][..]), (2, &["--replicas", "2"][..])] {
         let mut cluster = start(replicas);
@@ -53,6 +54,7 @@ fn an_added_name_has_the_definitions_of_the_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_name_that_was_down_never_serves_a_user_who_was_disabled_meanwhile() {
     let mut cluster = start(1);
     let user = cluster.user().unwrap();
@@ -78,6 +80,7 @@ fn a_name_that_was_down_never_serves_a_user_who_was_disabled_meanwhile() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_change_that_misses_a_name_exits_with_an_error() {
     let mut cluster = start(1);
     cluster.kill_name("broker-b").unwrap();
@@ -104,6 +107,7 @@ fn a_change_that_misses_a_name_exits_with_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_controller_no_user_is_disabled_while_a_name_is_down() {
     let mut cluster = start(0);
     cluster.kill_name("broker-b").unwrap();
@@ -114,6 +118,7 @@ fn without_a_controller_no_user_is_disabled_while_a_name_is_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn health_counts_a_retry_that_waits_in_a_delay_level() {
     const LEVEL_OF_TWO_HOURS: i32 = 18;
     let cluster = start(0);

@@ -137,6 +137,7 @@ fn no_guarantee_is_violated_by_power_cuts_under_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn power_cuts_change_no_outcome_when_flush_is_asynchronous() {
     let seed = test_seed();
     let replay = super::replay("asynchronous", seed);
@@ -149,6 +150,7 @@ fn power_cuts_change_no_outcome_when_flush_is_asynchronous() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checker_finds_loss_when_store_never_syncs() {
     let seed = test_seed();
     let mut target = PowerCutTarget::new(seed, false, &[CrashMode::Drop]);

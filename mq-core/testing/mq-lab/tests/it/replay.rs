@@ -33,22 +33,26 @@ fn assert_all_correct(profile: BrokerSettingsPreset) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tickets_about_verdicts_checks_and_delays_do_not_reproduce() {
     assert_all_correct(BrokerSettingsPreset::Short);
 }
 
 #[test]
+#[ignore = "slow"]
 fn half_message_is_not_rewritten_when_checked() {
     assert_all_correct(BrokerSettingsPreset::FifteenChecks);
 }
 
 #[test]
+#[ignore = "slow"]
 fn oversized_half_message_does_not_block_other_checks() {
     assert_all_correct(BrokerSettingsPreset::Isolated);
 }
 
 /// Runs on Apache's broker, because ours has no replicas yet, and the fault of these tickets is in a client.
 #[test]
+#[ignore = "needs Apache RocketMQ"]
 fn half_message_that_no_replica_confirmed_is_not_silently_rolled_back() {
     let played = unreplicated().unwrap();
     println!("{}: our SDK: {}\n", played.tickets, played.ours.observed);

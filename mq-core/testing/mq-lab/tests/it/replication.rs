@@ -119,6 +119,7 @@ fn row(names: [impl std::fmt::Display; 4], values: [impl std::fmt::Display; 4]) 
 }
 
 #[test]
+#[ignore = "needs Apache RocketMQ"]
 fn logs_are_equal_and_sync_master_loses_nothing_when_replicas_are_killed() {
     let for_role = |role| {
         [(Checkback, Checkback), (Checkback, Apache), (Apache, Checkback)]

@@ -1,4 +1,4 @@
-//! Checks that the page for gRPC clients shows the programs that `make test-grpc-clients` runs.
+//! Checks that the page for gRPC clients shows the programs that the tests of mq-lab run.
 
 use std::fs;
 

@@ -18,6 +18,7 @@ fn soak(program: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> (Outp
 
 /// Half a minute does not always have every fault of the gateway. Each soak must pass, and together they must have all faults.
 #[test]
+#[ignore = "needs Redis, nginx and MariaDB, and is slow"]
 fn thirty_seconds_of_kills_lose_double_and_strand_nothing() {
     const MAX_SOAKS: usize = 10;
     let program = shop_launcher("shop-lab").unwrap();

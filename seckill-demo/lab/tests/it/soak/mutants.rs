@@ -356,7 +356,7 @@ mod proof {
     }
 
     #[test]
-    #[ignore = "`make test-mutants`: it compiles a copy of the sources"]
+    #[ignore = "slow: it compiles a copy of the sources"]
     fn the_checker_exits_with_1_for_every_mutant() {
         // With an example, cargo gives the libraries of others the features that they have in tests, and takes them
         // from there.

@@ -19,7 +19,7 @@ const SHORT_TIMES: [&str; 3] = [
 ];
 
 #[test]
-#[ignore = "it takes minutes; `make test-scaling` runs it"]
+#[ignore = "needs Redis, MariaDB and SeaweedFS, and is slow"]
 fn invariants_hold_while_a_group_is_replaced() {
     let mut options = scaling::production_options(2);
     options.settings.extend(SHORT_TIMES.map(String::from));

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use shop_platform::http::ADMIN_HEADER;
 
 use super::{CREDENTIALS, command, shop_on, start_server, until_reply_has};
-use crate::gate::{open, plan, purchase};
 use crate::shop::{ADMIN, TestSaleShop, problem, status_and_body};
+use crate::smoke::gate::{open, plan, purchase};
 
 /// Returns the options with which a server accepts TLS, and the port for that.
 fn tls_options(tls: &TestCertificate) -> (String, u16) {
@@ -60,6 +60,7 @@ async fn assert_unusable(shop: &TestSaleShop, instance: &str, cause: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn whole_sale_runs_over_tls_with_the_documented_rights() {
     let directory = tempfile::tempdir().unwrap();
     let tls = TestCertificate::generate(directory.path()).unwrap();
@@ -78,6 +79,7 @@ async fn whole_sale_runs_over_tls_with_the_documented_rights() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn gate_reaches_the_master_of_a_sentinel_over_tls() {
     let directory = tempfile::tempdir().unwrap();
     let tls = TestCertificate::generate(directory.path()).unwrap();
@@ -90,6 +92,7 @@ async fn gate_reaches_the_master_of_a_sentinel_over_tls() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn gate_reaches_a_cluster_over_tls() {
     let directory = tempfile::tempdir().unwrap();
     let tls = TestCertificate::generate(directory.path()).unwrap();
@@ -103,6 +106,7 @@ async fn gate_reaches_a_cluster_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn wrong_url_is_named_and_makes_the_service_not_ready() {
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [tls, stranger] = directories.each_ref().map(|directory| TestCertificate::generate(directory.path()).unwrap());
@@ -124,6 +128,7 @@ async fn wrong_url_is_named_and_makes_the_service_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn missing_right_is_named_until_it_is_granted() {
     let server = start_server(&[]).await;
     let shop = shop_on(format!("redis://{CREDENTIALS}@{}", server.address())).await;
@@ -138,6 +143,7 @@ async fn missing_right_is_named_until_it_is_granted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn rejected_reservation_is_not_in_doubt_and_takes_no_unit() {
     let server = start_server(&[]).await;
     let shop = shop_on(format!("redis://{CREDENTIALS}@{}", server.address())).await;

@@ -7,8 +7,8 @@ use mq_testkit::process::free_ports;
 use mq_testkit::redis::RedisServer;
 
 use super::{CREDENTIALS, command, shop_on, start_server, try_command, until_replicating, until_reply_has};
-use crate::gate::{open, plan, purchase};
 use crate::shop::{problem, status_and_body};
+use crate::smoke::gate::{open, plan, purchase};
 
 /// The slots of each shard, and a sale whose keys are among them.
 const SHARDS: [(&str, &str); 3] = [("10923 16383", "s1"), ("0 5460", "s2"), ("5461 10922", "s3")];
@@ -71,6 +71,7 @@ async fn move_sale(from: &RedisServer, to: &RedisServer) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn sales_spread_over_the_shards() {
     let nodes = start_cluster().await;
     let shop = shop_on(url(&nodes)).await;
@@ -86,6 +87,7 @@ async fn sales_spread_over_the_shards() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reservation_during_a_slot_migration_is_rejected_without_doubt() {
     let nodes = start_cluster().await;
     let gate = RedisStockGate::connect(&url(&nodes)).unwrap();
@@ -96,6 +98,7 @@ async fn reservation_during_a_slot_migration_is_rejected_without_doubt() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn sale_continues_after_its_slot_has_moved() {
     let nodes = start_cluster().await;
     let shop = shop_on(url(&nodes)).await;
@@ -108,6 +111,7 @@ async fn sale_continues_after_its_slot_has_moved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn failover_that_loses_reservations_sells_no_unit_twice() {
     let mut nodes = start_cluster().await;
     let shop = shop_on(url(&nodes)).await;
@@ -133,6 +137,7 @@ async fn failover_that_loses_reservations_sells_no_unit_twice() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn gate_is_built_while_another_shard_is_down() {
     let mut nodes = start_cluster().await;
     let gate = RedisStockGate::connect(&url(&nodes)).unwrap();
@@ -143,6 +148,7 @@ async fn gate_is_built_while_another_shard_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn missing_right_on_one_shard_makes_the_service_not_ready() {
     let nodes = start_cluster().await;
     let shop = shop_on(url(&nodes)).await;

@@ -11,7 +11,7 @@ use super::{
     CREDENTIALS, command, create_documented_user, shop_on, start_server, try_command, until_replicating,
     until_reply_has,
 };
-use crate::gate::{open, plan, purchase};
+use crate::smoke::gate::{open, plan, purchase};
 
 async fn start_master_and_replica() -> (RedisServer, RedisServer) {
     let master = start_server(&[]).await;
@@ -37,6 +37,7 @@ async fn connect_and_demote_to_writable_replica(master: &RedisServer, replica: &
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn sale_continues_after_failover_without_a_purchase_in_doubt() {
     let (master, replica) = start_master_and_replica().await;
     let shop = shop_on(format!("redis://{CREDENTIALS}@{}", master.address())).await;
@@ -52,6 +53,7 @@ async fn sale_continues_after_failover_without_a_purchase_in_doubt() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reservation_at_a_demoted_master_is_rejected_by_the_new_one() {
     let (master, replica) = start_master_and_replica().await;
     let gate = RedisStockGate::connect(&master.url()).unwrap();
@@ -61,6 +63,7 @@ async fn reservation_at_a_demoted_master_is_rejected_by_the_new_one() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reservation_at_a_writable_replica_goes_to_the_master() {
     let (first, second) = start_master_and_replica().await;
     let stale = connect_and_demote_to_writable_replica(&first, &second).await;
@@ -73,6 +76,7 @@ async fn reservation_at_a_writable_replica_goes_to_the_master() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn writable_replica_without_a_master_fails_the_probe() {
     let (first, mut second) = start_master_and_replica().await;
     let stale = connect_and_demote_to_writable_replica(&first, &second).await;
@@ -81,6 +85,7 @@ async fn writable_replica_without_a_master_fails_the_probe() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn gate_is_lost_although_its_server_becomes_the_master_again() {
     let (first, second) = start_master_and_replica().await;
     let gate = RedisStockGate::connect(&first.url()).unwrap();
@@ -91,6 +96,7 @@ async fn gate_is_lost_although_its_server_becomes_the_master_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn connection_finds_the_new_master_after_the_host_of_the_url_is_gone() {
     let (mut master, replica) = start_master_and_replica().await;
     let gate = RedisStockGate::connect(&master.url()).unwrap();
@@ -102,6 +108,7 @@ async fn connection_finds_the_new_master_after_the_host_of_the_url_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn sale_continues_on_the_master_that_a_sentinel_promotes() {
     let (mut master, _replica) = start_master_and_replica().await;
     let sentinel = RedisServer::start_with(&["--sentinel"]).unwrap();

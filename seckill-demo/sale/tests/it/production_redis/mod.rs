@@ -20,7 +20,7 @@ async fn shop_on(redis_url: String) -> TestSaleShop {
 }
 
 async fn try_command<T: redis::FromRedisValue>(server: &RedisServer, line: &str) -> redis::RedisResult<T> {
-    crate::gate::redis(server, &line.split_whitespace().collect::<Vec<_>>()).await
+    crate::smoke::gate::redis(server, &line.split_whitespace().collect::<Vec<_>>()).await
 }
 
 async fn command(server: &RedisServer, line: &str) {

@@ -94,7 +94,8 @@ async fn rows_match_messages_when_relays_and_master_are_killed(variant: Variant,
     .await;
 }
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a database server and the services in other languages"]
 async fn rolling_restart_of_the_replicas_fails_no_transaction() {
     let (mut group, deployment) = start_replica_group(DatabaseKind::Postgres).await;
     let _relay = deployment.start_relay();
@@ -146,7 +147,8 @@ async fn wait_for_messages(deployment: &Deployment, round: &TableRound) {
     }
 }
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a database server and the services in other languages"]
 async fn table_passes_on_apaches_broker() {
     let configuration =
         format!("{LOW_IDLE_CPU}{FREQUENT_CHECKS}transactionTimeOut=1000\nmappedFileSizeCommitLog=67108864\n");
@@ -184,7 +186,8 @@ async fn table_passes_on_apaches_broker() {
     .await;
 }
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a database server and the services in other languages"]
 async fn outbox_shares_database_group_and_topic_with_half_messages() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, FREQUENT_CHECKS).await;
     let _relay = deployment.start_relay();

@@ -43,7 +43,8 @@ async fn example_publishes_points_for_the_shops_order_paid(variant: Variant, kin
     assert_eq!(deployment.messages(POINTS_TOPIC).await.unwrap().len(), 1);
 }
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a database server and the services in other languages"]
 async fn node_example_publishes_only_what_it_commits() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, "").await;
     let database = &deployment.database;
@@ -73,7 +74,7 @@ async fn node_example_publishes_only_what_it_commits() {
     .await;
 }
 
-#[cfg_attr(feature = "slow-tests", test)]
+#[test]
 fn page_shows_the_node_example_as_it_is() {
     let read = |path: &str| fs::read_to_string(workspace().join(path)).unwrap();
     let block = format!("```js\n{}```", read("txn/clients/node/example.mjs"));

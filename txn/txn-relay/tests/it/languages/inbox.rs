@@ -182,7 +182,8 @@ async fn new_group_starts_at_the_oldest_message(variant: Variant, kind: Database
     }
 }
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a database server and the services in other languages"]
 async fn relay_cleans_the_inbox_of_unlisted_groups() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, "").await;
     let database = &deployment.database;

@@ -14,7 +14,8 @@ fn jdbc_url(database: &ServiceDatabase, scheme: &str, name: &str) -> String {
     format!("jdbc:{scheme}://127.0.0.1:{}/{name}?user={}&tcpKeepAlive=true", url.port().unwrap(), url.username())
 }
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a database server and the services in other languages"]
 async fn relay_finds_the_schemas_of_jdbc_urls() {
     let deployment = Deployment::start(ServiceDatabase::create(DatabaseKind::Postgres).await, "").await;
     let postgres = &deployment.database;

@@ -1,5 +1,5 @@
 //! The libraries for Spring, Go, Python and Rust with real processes: a broker, relays, a database, and a service of each
-//! language. `make test-languages` builds the services and runs these tests.
+//! language. `make test-slow PROFILE=languages` builds the services and runs these tests.
 
 mod connections;
 mod crash_table;
@@ -35,7 +35,8 @@ macro_rules! test_rows {
             use mq_testkit::database::DatabaseKind::*;
             use mq_testkit::service::*;
 
-            $(#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+            $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs a database server and the services in other languages"]
             async fn $row() {
                 Box::pin(super::$claim($($argument),+)).await;
             })+

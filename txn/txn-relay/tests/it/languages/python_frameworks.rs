@@ -67,7 +67,8 @@ async fn only_committed_messages_are_published(variant: Variant, kind: DatabaseK
 }
 
 /// The driver runs its `shop/tests.py`.
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a database server and the services in other languages"]
 async fn djangos_tests_publish_and_consume_on_sqlite_without_a_broker() {
     let options = ServiceOptions { database: "sqlite:///shop.db", group: GROUP, brokers: "", environment: &[] };
     let mut service = ServiceProcess::start(PYTHON_DJANGO.driver(&options, TOPIC)).await;

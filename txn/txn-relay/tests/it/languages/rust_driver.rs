@@ -58,7 +58,7 @@ pub(super) fn command(deployment: &Deployment, variant: Variant) -> Command {
 }
 
 /// Runs the driver until its input ends. Without its variables, as an ordinary test, it does nothing.
-#[cfg_attr(feature = "slow-tests", tokio::test)]
+#[tokio::test]
 async fn child() -> Result<()> {
     let Ok(name_server) = env::var(NAME_SERVER_VARIABLE) else { return Ok(()) };
     let provider = SdkTracerProvider::builder().build();

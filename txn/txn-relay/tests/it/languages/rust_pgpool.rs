@@ -23,7 +23,8 @@ async fn start_pgpool() -> Result<([DatabaseServer; 2], Pgpool)> {
     Ok(([standby, primary], pgpool))
 }
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and Pgpool-II"]
 async fn read_only_check_does_not_mistake_the_standby_for_the_database() -> Result<()> {
     static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
     let (_servers, pgpool) = Box::pin(start_pgpool()).await?;
@@ -47,7 +48,8 @@ async fn read_only_check_does_not_mistake_the_standby_for_the_database() -> Resu
     Ok(())
 }
 
-#[cfg_attr(feature = "slow-tests", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and Pgpool-II"]
 async fn checkback_finds_a_marker_that_the_standby_lacks() -> Result<()> {
     let (_servers, pgpool) = Box::pin(start_pgpool()).await?;
     let pool = PgPool::connect_lazy(&pgpool.url("postgres"))?;

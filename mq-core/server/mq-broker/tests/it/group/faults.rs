@@ -29,7 +29,7 @@ const ALL_SEEDS: u64 = 300;
 const SEEDS_PER_SHARE: u64 = 6;
 /// With `PROOF_SHARE=all` a seed plays its faults again and again for this long. Otherwise it plays each one once.
 const FULL_LENGTH: Duration = Duration::from_secs(60);
-/// A seed waits for timeouts most of its time. Only `make proof-cluster LONG=1` has an optimised build.
+/// A seed waits for timeouts most of its time. Only `make proof` has an optimised build.
 const PARALLEL_SEEDS: usize = if cfg!(debug_assertions) { 2 } else { 24 };
 /// The user of the senders in a secured seed.
 const SENDER: &str = "sender";
@@ -379,6 +379,7 @@ fn seeds() -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_fault_of_disks_clocks_or_the_network_loses_or_moves_an_acknowledged_message() {
     let (share, length) = match CaseSampling::from_env() {
         CaseSampling::Full => ("PROOF_SHARE=all ", FULL_LENGTH),

@@ -42,31 +42,6 @@ async fn add_user(group: &Group, security: &Security) -> Command {
     FrameClient::new(node.connect(master).await.unwrap()).call(create_user("alice")).await
 }
 
-#[tokio::test]
-async fn group_serves_only_nodes_after_three_rolling_restarts() {
-    let certificates = NodeCertificates::generate();
-    let mut group = Group::prepare(3, "").await;
-    group.bootstrap().await;
-
-    let security = certificates.security(Permissive, TlsMode::Permissive);
-    Box::pin(restart_all(&mut group, &security)).await;
-    eventually("a user is rejected while slaves connect in plain text", async || {
-        add_user(&group, &security).await.remark.is_some_and(|remark| remark.contains("tlsMode=preferred"))
-    })
-    .await;
-
-    let security = certificates.security(Permissive, TlsMode::Preferred);
-    Box::pin(restart_all(&mut group, &security)).await;
-    eventually("the user exists", async || {
-        add_user(&group, &security).await.code == mq_protocol::codes::response::SUCCESS
-    })
-    .await;
-    assert_only_nodes_get_the_log(&group, &certificates).await;
-
-    Box::pin(restart_all(&mut group, &certificates.security(Enforcing, TlsMode::Enforcing))).await;
-    assert_only_nodes_get_the_log(&group, &certificates).await;
-}
-
 async fn assert_only_nodes_get_the_log(group: &Group, certificates: &NodeCertificates) {
     let handshake = json!({
         "protocol": 0, "group": NAME, "id": 9, "incarnation": 1, "epoch": 0, "epochs": [], "min": 0, "end": 0, "settings": [],
@@ -83,5 +58,35 @@ async fn assert_only_nodes_get_the_log(group: &Group, certificates: &NodeCertifi
         };
         // A master that has lost its role meanwhile is silent.
         assert!(!matches!(timeout(TIMEOUT, exchange).await, Ok(Ok(_))), "{connector:?}");
+    }
+}
+
+mod smoke {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn group_serves_only_nodes_after_three_rolling_restarts() {
+        let certificates = NodeCertificates::generate();
+        let mut group = Group::prepare(3, "").await;
+        group.bootstrap().await;
+
+        let security = certificates.security(Permissive, TlsMode::Permissive);
+        Box::pin(restart_all(&mut group, &security)).await;
+        eventually("a user is rejected while slaves connect in plain text", async || {
+            add_user(&group, &security).await.remark.is_some_and(|remark| remark.contains("tlsMode=preferred"))
+        })
+        .await;
+
+        let security = certificates.security(Permissive, TlsMode::Preferred);
+        Box::pin(restart_all(&mut group, &security)).await;
+        eventually("the user exists", async || {
+            add_user(&group, &security).await.code == mq_protocol::codes::response::SUCCESS
+        })
+        .await;
+        assert_only_nodes_get_the_log(&group, &certificates).await;
+
+        Box::pin(restart_all(&mut group, &certificates.security(Enforcing, TlsMode::Enforcing))).await;
+        assert_only_nodes_get_the_log(&group, &certificates).await;
     }
 }

@@ -155,38 +155,6 @@ async fn damage_that_a_start_does_not_scan_is_repaired_on_request() {
 }
 
 #[tokio::test]
-async fn slave_repairs_its_control_records_and_runs_when_other_damage_remains() {
-    let mut group = Group::start_stable("").await;
-    let [body, _] = group.ranges_of_a_body().await;
-    // After a clean stop, a start reads only the last 64 KiB of the log.
-    call_ok(
-        &mut group.connect(group.in_sync(3).await).await,
-        SendBuilder::to("T").body(vec![b'y'; 70 << 10]).command(),
-    )
-    .await;
-    // A stop is unclean if the slave has just received a record that is not committed yet.
-    group.wait_until_idle().await;
-    group.assert_equal_logs().await;
-    let (slave, _) = group.slave_and_sources().await;
-    let replica = group.by_id().await.into_iter().find_map(|(machine, id)| (machine == slave).then_some(id));
-    group.stop(slave).await;
-    assert!(group.machines[slave].disk.open("abort").is_err(), "the stop was unclean");
-    // There is no machine 3, so only the slave's connection to its master is cut. New records could make its next close unclean.
-    group.network.begin(NetworkFault::Cut { machine: 3, replica, direction: CutDirection::Both });
-    // The snapshot of the tables lies before the first message.
-    let before_body = |group: &Group| (0..body).flat_map(|range| group.range(slave, range)).collect::<Vec<_>>();
-    let intact = before_body(&group);
-    (0..body).for_each(|range| _ = group.flip(slave, range));
-    // No replica has this range, so the slave can only run if its store opens without reading the damage.
-    (0..3).for_each(|machine| _ = group.flip(machine, body));
-    group.power_on(slave);
-    eventually("the slave runs with repaired records", async || {
-        before_body(&group) == intact && group.status(slave).is_some()
-    })
-    .await;
-}
-
-#[tokio::test]
 async fn replica_repairs_its_log_while_a_migrating_group_connects_in_plain_text() {
     let mut group = Group::prepare(3, "").await;
     group.bootstrap().await;
@@ -202,4 +170,41 @@ async fn replica_repairs_its_log_while_a_migrating_group_connects_in_plain_text(
     let (disk, config) = (Arc::new(disk.clone()), config.clone());
     tokio::task::spawn_blocking(move || repair_replica_on(disk, &config)).await.unwrap().unwrap();
     assert_eq!(group.range(slave, range), intact);
+}
+
+mod smoke {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn slave_repairs_its_control_records_and_runs_when_other_damage_remains() {
+        let mut group = Group::start_stable("").await;
+        let [body, _] = group.ranges_of_a_body().await;
+        // After a clean stop, a start reads only the last 64 KiB of the log.
+        call_ok(
+            &mut group.connect(group.in_sync(3).await).await,
+            SendBuilder::to("T").body(vec![b'y'; 70 << 10]).command(),
+        )
+        .await;
+        // A stop is unclean if the slave has just received a record that is not committed yet.
+        group.wait_until_idle().await;
+        group.assert_equal_logs().await;
+        let (slave, _) = group.slave_and_sources().await;
+        let replica = group.by_id().await.into_iter().find_map(|(machine, id)| (machine == slave).then_some(id));
+        group.stop(slave).await;
+        assert!(group.machines[slave].disk.open("abort").is_err(), "the stop was unclean");
+        // There is no machine 3, so only the slave's connection to its master is cut. New records could make its next close unclean.
+        group.network.begin(NetworkFault::Cut { machine: 3, replica, direction: CutDirection::Both });
+        // The snapshot of the tables lies before the first message.
+        let before_body = |group: &Group| (0..body).flat_map(|range| group.range(slave, range)).collect::<Vec<_>>();
+        let intact = before_body(&group);
+        (0..body).for_each(|range| _ = group.flip(slave, range));
+        // No replica has this range, so the slave can only run if its store opens without reading the damage.
+        (0..3).for_each(|machine| _ = group.flip(machine, body));
+        group.power_on(slave);
+        eventually("the slave runs with repaired records", async || {
+            before_body(&group) == intact && group.status(slave).is_some()
+        })
+        .await;
+    }
 }

@@ -118,32 +118,6 @@ async fn a_master_whose_disk_rejects_all_writes_hands_over_although_its_log_file
 }
 
 #[tokio::test]
-async fn a_master_stays_and_serves_pulls_while_all_disks_reject_all_writes() {
-    let group = Group::start_stable("").await;
-    let mut client = group.connect(0).await;
-    call_ok(&mut client, SendBuilder::to("T").body("before").command()).await;
-    let epoch = group.wait_until_idle().await.epoch;
-    let master = group.in_sync(3).await;
-    // The slaves come first, because a master rightly hands over to one that is slow to report its disk.
-    others(master).iter().for_each(|slave| group.machines[*slave].disk.set_capacity(0));
-    eventually("the master knows that its slaves cannot write", async || {
-        group.status(master).is_some_and(|status| status.replicas_full)
-    })
-    .await;
-    group.machines[master].disk.set_capacity(0);
-    // A master that is alone with this fault hands over after one second.
-    for _ in 0..15 {
-        let response = client.call(SendBuilder::to("T").command()).await;
-        assert_eq!(response.code, response::SERVICE_NOT_AVAILABLE, "{:?}", response.remark);
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        let state = group.state().await;
-        assert!(state.epoch == epoch && state.master.is_some(), "the master has stepped down: {state:?}");
-    }
-    let (.., found) = pulled(&client.call(PullBuilder::new("T", 0, 0).command()).await);
-    assert_eq!(found[0], "before");
-}
-
-#[tokio::test]
 async fn a_replica_with_a_full_disk_removes_young_messages_only_once_its_group_needs_it() {
     let mut group = Group::start_stable("cleanResourceInterval=86400000\ncleanFileForciblyEnable=true\n").await;
     let mut client = group.connect(0).await;
@@ -190,34 +164,6 @@ async fn a_master_with_room_keeps_the_reserve_of_its_full_slaves_for_verdicts() 
     call_ok(&mut client, crate::harness::end(&half, "producers", mq_protocol::sys_flag::TRANSACTION_COMMIT)).await;
     disks.iter().for_each(|disk| disk.set_capacity(u64::MAX));
     call_ok(&mut client, send).await;
-}
-
-#[tokio::test]
-async fn a_master_hands_over_when_others_fill_its_disk_while_its_log_stands_still() {
-    // With this timeout a master finishes its handover on a busy machine, too.
-    let group = Group::start_stable("slaveTimeout=120000\n").await;
-    let full = group.in_sync(3).await;
-    let ReplicaMachine { disk, config, .. } = &group.machines[full];
-    // From the middle of a file on, a store needs room for the next one. An empty file of that name keeps it from taking the room.
-    let file_bytes = config.commit_log_segment_bytes;
-    disk.create(&format!("commitlog/{file_bytes:020}"), 0, FileAllocationMode::Sparse).unwrap();
-    let mut client = group.connect(full).await;
-    while (0..3).filter_map(|machine| group.status(machine)).all(|status| status.end.0 <= file_bytes / 2) {
-        call_ok(&mut client, SendBuilder::to("T").body(vec![7; 16 << 10]).command()).await;
-    }
-    let idle = group.wait_until_idle().await;
-    // The master has looked at its disk once it has saved this mark, and has still found room.
-    let saved = OffsetCheckpointFile::open(disk, "checkback/replica/committed").unwrap();
-    eventually("the master saves its mark", async || matching(saved.read(), |mark| *mark == idle.end)).await;
-    assert_eq!(group.master_now().await, Some(full));
-    disk.set_capacity(disk.usage().unwrap().used_bytes + file_bytes / 2);
-    let epochs = group.status(group.master_where(|master| master != full).await).unwrap_or_default().epochs;
-    // A master that hands over by itself writes exactly one more record, with the progress of its deliveries.
-    let mut size = [0; 4];
-    disk.open("commitlog/00000000000000000000").unwrap().read_at(idle.end.0, &mut size).unwrap();
-    let next = epochs.iter().find(|next| next.epoch > idle.epoch).expect("a later epoch has begun");
-    assert_ne!(next.start, idle.end, "the master was deposed");
-    assert_eq!(next.start.0 - idle.end.0, u64::from(u32::from_be_bytes(size)), "the log did not stand still");
 }
 
 #[tokio::test]
@@ -291,30 +237,6 @@ async fn name_servers_with_a_round_trip_of_150_ms_elect_a_leader_and_a_master() 
 }
 
 #[tokio::test]
-async fn partitioned_master_keeps_its_role_without_claiming_to_lead_or_holding_consumers() {
-    // Only the cut lasts long enough for an election.
-    let group = Group::start_with_heartbeat_timeout(Duration::from_secs(10), "").await;
-    call_ok(&mut group.connect(0).await, SendBuilder::to("T").command()).await;
-    let old = group.in_sync(3).await;
-    let mut client = group.connect(old).await;
-    group.cut_off(old, CutDirection::Both);
-    let successor = async || group.master_where(|master| master != old).await;
-    successor().await;
-    let claims_to_lead = async |machine: usize| {
-        let node = group.node(machine);
-        node.opened().await.confirm_leadership().await
-    };
-    // Each of these two steps waits for `slaveTimeout`, which is longer than a master that cannot commit waits for a successor.
-    client.call(SendBuilder::to("T").command()).await;
-    assert!(!claims_to_lead(old).await);
-    let code = client.call(PullBuilder::new("T", 1, 0).waiting(ENDLESS_HOLD).command()).await.code;
-    assert_eq!(code, response::PULL_NOT_FOUND, "the master ends the hold early");
-    // A master stays in the routes of the name servers that it reaches, because it cannot tell whether the others run.
-    assert_eq!(group.status(old).map(|status| status.role), Some(ReplicaRole::Master));
-    eventually("the new master claims to lead", async || claims_to_lead(successor().await).await).await;
-}
-
-#[tokio::test]
 async fn former_master_applies_no_setting_that_waits_for_the_next_start() {
     let group = Group::start("").await;
     let old = group.in_sync(3).await;
@@ -332,4 +254,89 @@ async fn former_master_applies_no_setting_that_waits_for_the_next_start() {
     assert_eq!(service.config().live.transaction_check_max, 7);
     let next = service.settings(&service.connect(group.address(old))).await.unwrap().values;
     assert_eq!([&next["enableControllerMode"], &next["traceTopicEnable"]], ["false", "true"]);
+}
+
+mod smoke {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_master_stays_and_serves_pulls_while_all_disks_reject_all_writes() {
+        let group = Group::start_stable("").await;
+        let mut client = group.connect(0).await;
+        call_ok(&mut client, SendBuilder::to("T").body("before").command()).await;
+        let epoch = group.wait_until_idle().await.epoch;
+        let master = group.in_sync(3).await;
+        // The slaves come first, because a master rightly hands over to one that is slow to report its disk.
+        others(master).iter().for_each(|slave| group.machines[*slave].disk.set_capacity(0));
+        eventually("the master knows that its slaves cannot write", async || {
+            group.status(master).is_some_and(|status| status.replicas_full)
+        })
+        .await;
+        group.machines[master].disk.set_capacity(0);
+        // A master that is alone with this fault hands over after one second.
+        for _ in 0..15 {
+            let response = client.call(SendBuilder::to("T").command()).await;
+            assert_eq!(response.code, response::SERVICE_NOT_AVAILABLE, "{:?}", response.remark);
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            let state = group.state().await;
+            assert!(state.epoch == epoch && state.master.is_some(), "the master has stepped down: {state:?}");
+        }
+        let (.., found) = pulled(&client.call(PullBuilder::new("T", 0, 0).command()).await);
+        assert_eq!(found[0], "before");
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_master_hands_over_when_others_fill_its_disk_while_its_log_stands_still() {
+        // With this timeout a master finishes its handover on a busy machine, too.
+        let group = Group::start_stable("slaveTimeout=120000\n").await;
+        let full = group.in_sync(3).await;
+        let ReplicaMachine { disk, config, .. } = &group.machines[full];
+        // From the middle of a file on, a store needs room for the next one. An empty file of that name keeps it from taking the room.
+        let file_bytes = config.commit_log_segment_bytes;
+        disk.create(&format!("commitlog/{file_bytes:020}"), 0, FileAllocationMode::Sparse).unwrap();
+        let mut client = group.connect(full).await;
+        while (0..3).filter_map(|machine| group.status(machine)).all(|status| status.end.0 <= file_bytes / 2) {
+            call_ok(&mut client, SendBuilder::to("T").body(vec![7; 16 << 10]).command()).await;
+        }
+        let idle = group.wait_until_idle().await;
+        // The master has looked at its disk once it has saved this mark, and has still found room.
+        let saved = OffsetCheckpointFile::open(disk, "checkback/replica/committed").unwrap();
+        eventually("the master saves its mark", async || matching(saved.read(), |mark| *mark == idle.end)).await;
+        assert_eq!(group.master_now().await, Some(full));
+        disk.set_capacity(disk.usage().unwrap().used_bytes + file_bytes / 2);
+        let epochs = group.status(group.master_where(|master| master != full).await).unwrap_or_default().epochs;
+        // A master that hands over by itself writes exactly one more record, with the progress of its deliveries.
+        let mut size = [0; 4];
+        disk.open("commitlog/00000000000000000000").unwrap().read_at(idle.end.0, &mut size).unwrap();
+        let next = epochs.iter().find(|next| next.epoch > idle.epoch).expect("a later epoch has begun");
+        assert_ne!(next.start, idle.end, "the master was deposed");
+        assert_eq!(next.start.0 - idle.end.0, u64::from(u32::from_be_bytes(size)), "the log did not stand still");
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn partitioned_master_keeps_its_role_without_claiming_to_lead_or_holding_consumers() {
+        // Only the cut lasts long enough for an election.
+        let group = Group::start_with_heartbeat_timeout(Duration::from_secs(10), "").await;
+        call_ok(&mut group.connect(0).await, SendBuilder::to("T").command()).await;
+        let old = group.in_sync(3).await;
+        let mut client = group.connect(old).await;
+        group.cut_off(old, CutDirection::Both);
+        let successor = async || group.master_where(|master| master != old).await;
+        successor().await;
+        let claims_to_lead = async |machine: usize| {
+            let node = group.node(machine);
+            node.opened().await.confirm_leadership().await
+        };
+        // Each of these two steps waits for `slaveTimeout`, which is longer than a master that cannot commit waits for a successor.
+        client.call(SendBuilder::to("T").command()).await;
+        assert!(!claims_to_lead(old).await);
+        let code = client.call(PullBuilder::new("T", 1, 0).waiting(ENDLESS_HOLD).command()).await.code;
+        assert_eq!(code, response::PULL_NOT_FOUND, "the master ends the hold early");
+        // A master stays in the routes of the name servers that it reaches, because it cannot tell whether the others run.
+        assert_eq!(group.status(old).map(|status| status.role), Some(ReplicaRole::Master));
+        eventually("the new master claims to lead", async || claims_to_lead(successor().await).await).await;
+    }
 }

@@ -70,39 +70,6 @@ async fn longer_retention_of_a_restarted_replica_holds_once_it_has_led() {
 }
 
 #[tokio::test]
-async fn empty_replica_without_the_archive_is_not_elected() {
-    for (bucket, settings, problem) in
-        [(None, "", "no bucket is named"), (Some(FaultyStore::new()), "", "is missing"), (None, DISABLE, "cannot lead")]
-    {
-        let mut group = start_with_two("").await;
-        let master = group.in_sync(3).await;
-        let [replaced, intact] = others(master);
-        let mut client = group.connect(master).await;
-        call_ok(&mut client, SendBuilder::to("T").body("archived").command()).await;
-        archive_all(&mut client, &group.clock).await;
-        group.kill(replaced).await;
-        group.wipe(replaced);
-        group.configure(replaced, settings);
-        match &bucket {
-            Some(bucket) => group.use_bucket(replaced, bucket),
-            None => group.machines[replaced].config.tier.object_store = None,
-        }
-        group.power_on(replaced);
-        group.in_sync(3).await;
-        let mut tool = group.connect(replaced).await;
-        eventually("the replica reports its problem", async || {
-            matching(status(&mut tool).await, |now| now.error.as_ref().is_some_and(|error| error.contains(problem)))
-        })
-        .await;
-        assert!(group.wait_until_idle().await.is_needed, "only one other replica is a candidate");
-
-        group.kill(master).await;
-        assert_eq!(group.master_where(|_| true).await, intact);
-        assert_eq!(distinct_bodies(&mut group.connect(intact).await, "T").await, ["archived"]);
-    }
-}
-
-#[tokio::test]
 async fn archive_keeps_the_retention_of_the_slaves_when_the_first_master_has_the_default() {
     let group = start_with(&[1, 2], "tieredStoreFileReservedTime=2160").await;
     let mut client = connect_to_new_master(&group, 0).await;
@@ -126,4 +93,44 @@ async fn replica_leads_without_the_archive_once_a_tool_has_turned_the_tier_off()
     group.power_on(2);
     let now = status(&mut connect_to_new_master(&group, 2).await).await;
     assert_eq!((now.enabled, now.error), (false, None));
+}
+
+mod smoke {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn empty_replica_without_the_archive_is_not_elected() {
+        for (bucket, settings, problem) in [
+            (None, "", "no bucket is named"),
+            (Some(FaultyStore::new()), "", "is missing"),
+            (None, DISABLE, "cannot lead"),
+        ] {
+            let mut group = start_with_two("").await;
+            let master = group.in_sync(3).await;
+            let [replaced, intact] = others(master);
+            let mut client = group.connect(master).await;
+            call_ok(&mut client, SendBuilder::to("T").body("archived").command()).await;
+            archive_all(&mut client, &group.clock).await;
+            group.kill(replaced).await;
+            group.wipe(replaced);
+            group.configure(replaced, settings);
+            match &bucket {
+                Some(bucket) => group.use_bucket(replaced, bucket),
+                None => group.machines[replaced].config.tier.object_store = None,
+            }
+            group.power_on(replaced);
+            group.in_sync(3).await;
+            let mut tool = group.connect(replaced).await;
+            eventually("the replica reports its problem", async || {
+                matching(status(&mut tool).await, |now| now.error.as_ref().is_some_and(|error| error.contains(problem)))
+            })
+            .await;
+            assert!(group.wait_until_idle().await.is_needed, "only one other replica is a candidate");
+
+            group.kill(master).await;
+            assert_eq!(group.master_where(|_| true).await, intact);
+            assert_eq!(distinct_bodies(&mut group.connect(intact).await, "T").await, ["archived"]);
+        }
+    }
 }

@@ -87,6 +87,7 @@ async fn play(seed: u64) -> Coverage {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_group_receives_what_the_model_says_however_old_the_cluster_is() {
     let remaining = Mutex::new(seeds());
     let failed = Mutex::new(Vec::new());

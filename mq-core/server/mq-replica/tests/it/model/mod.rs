@@ -30,7 +30,7 @@ use std::ops::Range;
 use invariants::RunStats;
 use simulation::{ReplicaGroupSize, RunOutcome, Simulation};
 
-/// The four shapes together take a few seconds. `make proof-cluster LONG=1` and the mutants play 20,000 seeds.
+/// The four shapes together take a few seconds. `make proof` and the mutants play 20,000 seeds.
 const SEEDS: Range<u64> = 0..400;
 
 fn seeds() -> Range<u64> {

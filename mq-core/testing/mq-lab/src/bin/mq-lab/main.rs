@@ -22,6 +22,7 @@ enum Command {
 }
 
 fn main() -> Result<()> {
+    mq_testkit::programs::allow_all();
     match Command::parse() {
         Command::Bench(options) => bench::run(*options),
         Command::SoakCluster(options) => soak_cluster::run(&options),

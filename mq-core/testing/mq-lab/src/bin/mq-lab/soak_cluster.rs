@@ -1,4 +1,4 @@
-//! `make soak-cluster`: rounds of random faults on a replica group of real processes, for as long as one likes. It prints the totals
+//! `mq-lab soak-cluster`: rounds of random faults on a replica group of real processes, for as long as one likes. It prints the totals
 //! after each round, and ends at the first round that violates a guarantee. It needs root for network namespaces.
 
 use std::io::Write as _;

@@ -57,7 +57,8 @@ pub fn round(seed: u64, duration: Duration) -> SoakTotals {
     let group = group.unwrap_or_else(|error| panic!("{error:#}"));
     let mut round = SoakRound { group, seed, totals: SoakTotals::default(), fault_log: String::new() };
     if let Err(error) = round.play(duration) {
-        let replay = format!("make soak-cluster ARGS='--seed {seed} --rounds 1 --seconds {}'", duration.as_secs());
+        let replay =
+            format!("cargo run --bin mq-lab -- soak-cluster --seed {seed} --rounds 1 --seconds {}", duration.as_secs());
         panic!("{error:#}\nthe faults:\n{}REPLAY: {replay}", round.fault_log);
     }
     round.totals

@@ -103,6 +103,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "needs Apache RocketMQ"]
 fn clients_lose_nothing_when_the_guide_moves_them_from_apache_and_back() -> Result<()> {
     let blocks: Vec<_> =
         PAGE.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1.trim()).collect();

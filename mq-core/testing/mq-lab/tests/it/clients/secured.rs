@@ -49,30 +49,28 @@ fn passes(
 }
 
 #[test]
-fn a_checkback_commits_a_transaction_of_java_5_over_tls() {
-    let scenarios = Scenarios::Only(&["transaction-check-new-topic"]);
-    passes("Java 5.3.3", Tls, &["Topic:t_*"], &scenarios, |home| java(JAVA_5, "JSON", home));
-}
-
-#[test]
+#[ignore = "needs an official client"]
 fn java_5_works_over_tls_with_json_headers() {
     let scenarios = Scenarios::All { min_passed: 31 };
     passes("Java 5.3.3, JSON headers", Tls, &JAVA_RESOURCES, &scenarios, |home| java(JAVA_5, "JSON", home));
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn java_5_works_over_tls_with_binary_headers() {
     let scenarios = Scenarios::Only(&JAVA_SELECTION);
     passes("Java 5.3.3, binary headers", Tls, &JAVA_RESOURCES, &scenarios, |home| java(JAVA_5, "ROCKETMQ", home));
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn java_4_works_over_tls() {
     let program = |home: &Path| java("java-clients-4/java-clients.jar", "JSON", home);
     passes("Java 4.9.8", Tls, &JAVA_RESOURCES, &Scenarios::Only(&JAVA_SELECTION), program);
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn spring_boot_works_over_tls() {
     let program = |home: &Path| java("spring-clients/spring-clients.jar", "JSON", home);
     passes(
@@ -85,17 +83,20 @@ fn spring_boot_works_over_tls() {
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn go_works_with_signatures_on_loopback() {
     passes("Go 2.1.2", PlainText, &["Topic:go_*", "Group:go_*"], &Scenarios::All { min_passed: 17 }, go);
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn cpp_works_with_signatures_on_loopback() {
     let scenarios = Scenarios::Only(&["send-sync", "send-batch", "pull", "consume-tags"]);
     passes("C++ 2.1.8, Python package", PlainText, &["Topic:cpp_*", "Group:cpp_*"], &scenarios, cpp);
 }
 
 #[test]
+#[ignore = "needs an official client"]
 fn node_works_with_signatures_on_loopback() {
     passes(
         "Node, ali-ons 3.12.0",
@@ -104,4 +105,15 @@ fn node_works_with_signatures_on_loopback() {
         &Scenarios::All { min_passed: 4 },
         node,
     );
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs the Java client"]
+    fn a_checkback_commits_a_transaction_of_java_5_over_tls() {
+        let scenarios = Scenarios::Only(&["transaction-check-new-topic"]);
+        passes("Java 5.3.3", Tls, &["Topic:t_*"], &scenarios, |home| java(JAVA_5, "JSON", home));
+    }
 }

@@ -74,6 +74,7 @@ pub(crate) fn assert_one_outcome_each(group: &ReplicaGroup, producers: &[SenderH
 }
 
 #[test]
+#[ignore = "needs the Java client"]
 fn clients_lose_nothing_when_master_is_killed() {
     let mut group = start("");
     let namesrv = group.name_servers();
@@ -112,6 +113,7 @@ fn clients_lose_nothing_when_master_is_killed() {
 /// routes, but for 35 s at most. Java's default of 30 s leaves a crowded machine too little of that, so only the full
 /// proof uses it. The timeouts are long for the same reason.
 #[test]
+#[ignore = "needs the Java client"]
 fn a_rolling_restart_of_all_processes_fails_no_send() {
     let mut group = start("slaveTimeout=25000\n");
     let namesrv = group.name_servers();
@@ -160,7 +162,7 @@ mod proof {
     const PRODUCERS: usize = 9;
 
     #[test]
-    #[ignore = "it waits for the Java client's next route, which takes 30 s; `make test-clients` runs it"]
+    #[ignore = "needs root and the Java client"]
     fn java_clients_are_served_within_35_s_when_the_host_of_the_master_is_cut_off() {
         let options = GroupOptions { topics: &[MESSAGES], has_namespaces: true, ..GroupOptions::default() };
         let mut group = ReplicaGroup::start(tempfile::tempdir().unwrap(), &options).unwrap();

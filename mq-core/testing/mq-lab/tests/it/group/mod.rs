@@ -15,6 +15,7 @@ const ROUNDS: u64 = 2;
 const ROUND: Duration = Duration::from_secs(45);
 
 #[test]
+#[ignore = "needs root, and is slow"]
 fn random_kills_pauses_and_cuts_cause_no_loss_or_stale_read() {
     let mut totals = SoakTotals::default();
     let first = test_seed();

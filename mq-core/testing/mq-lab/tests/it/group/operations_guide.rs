@@ -129,6 +129,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "needs root, and is slow"]
 fn three_machines_set_up_by_the_guide_serve_only_their_users() -> Result<()> {
     let site = Site::set_up()?;
     let denied = site.run(OPERATOR, &site.client.replace("send orders", "send payments"));

@@ -9,6 +9,7 @@ use crate::group::clients::{TRANSACTIONS, assert_one_outcome_each, start};
 const KILLS: usize = 3;
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn each_transaction_has_one_outcome_and_is_stored_once_when_the_master_is_killed() {
     let mut group = start("");
     let replicas = group.replicas();

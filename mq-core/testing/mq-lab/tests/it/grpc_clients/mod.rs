@@ -1,5 +1,5 @@
 //! Runs the programs in `clients/grpc`, which use the official gRPC client of each language, against the real `mq`.
-//! `make test-grpc-clients` builds them.
+//! `make -C mq-core/testing/mq-lab/clients` builds them.
 
 mod deployment;
 mod driver;
@@ -27,7 +27,7 @@ const NEWEST_JAVA: &str = "grpc-java/grpc-java.jar";
 
 fn built(program: &str) -> String {
     let path = workspace().join("target").join(program);
-    assert!(path.is_file(), "{} is not there: `make test-grpc-clients` builds it", path.display());
+    assert!(path.is_file(), "{} is not there: `make -C mq-core/testing/mq-lab/clients` builds it", path.display());
     path.display().to_string()
 }
 
@@ -109,11 +109,13 @@ fn every_scenario_passes(topology: Topology, client: &str, max_absent: usize, pr
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_newest_java_client_works() {
     every_scenario_passes(Topology::OneBroker, "Java 5.2.2, gRPC", 0, |home| jar(NEWEST_JAVA, home));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_oldest_java_client_works() {
     every_scenario_passes(Topology::OneBroker, "Java 5.0.5, gRPC", 8, |home| {
         jar("grpc-java-oldest/grpc-java.jar", home)
@@ -121,6 +123,7 @@ fn the_oldest_java_client_works() {
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn empty_receive_of_java_5_0_3_ends_well_before_its_deadline() {
     let class_path = ["grpc-java-5.0.3/rocketmq-client-java-5.0.3.jar", "grpc-java-oldest/grpc-java.jar"].map(built);
     let scenarios = ["consume-empty"];
@@ -132,6 +135,7 @@ fn empty_receive_of_java_5_0_3_ends_well_before_its_deadline() {
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_spring_starter_works() {
     let client = "Spring starter 2.3.1, gRPC";
     let outcomes = run(&Driver::start(Topology::OneBroker).unwrap(), client, &[], &[], |home| {
@@ -141,21 +145,25 @@ fn the_spring_starter_works() {
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_go_client_works() {
     every_scenario_passes(Topology::OneBroker, "Go 5.1.4, gRPC", 0, |_| Command::new(built("grpc-go/scenarios")));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_python_client_works() {
     every_scenario_passes(Topology::OneBroker, "Python 5.1.2, gRPC", 0, |_| python("python/main.py"));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_node_client_works() {
     every_scenario_passes(Topology::OneBroker, "Node 1.0.8, gRPC", 0, |_| node("node/main.js"));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_rust_client_works() {
     every_scenario_passes(Topology::OneBroker, "Rust 5.0.0, gRPC", 6, |_| {
         Command::new(built("grpc-rust/debug/scenarios"))
@@ -163,6 +171,7 @@ fn the_rust_client_works() {
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn a_java_consumer_may_be_slow_or_killed_or_fail_17_times() {
     let slow = ["consume-slow-handler", "consume-killed", "consume-retry-17-times"];
     println!(

@@ -79,21 +79,25 @@ fn with_dns_name(program: &Command, home: &Path, first: usize) -> Result<Command
 }
 
 #[test]
+#[ignore = "needs root and an official gRPC client"]
 fn the_java_client_survives_a_failover_over_tls() {
     survives_a_failover(|home| jar(NEWEST_JAVA, home));
 }
 
 #[test]
+#[ignore = "needs root and an official gRPC client"]
 fn the_go_client_survives_a_failover_over_tls() {
     survives_a_failover(|_| Command::new(built("grpc-go/scenarios")));
 }
 
 #[test]
+#[ignore = "needs root and an official gRPC client"]
 fn the_python_client_survives_a_failover_over_tls() {
     survives_a_failover(|_| python("python/main.py"));
 }
 
 #[test]
+#[ignore = "needs root and an official gRPC client"]
 fn the_node_client_survives_a_failover_over_tls() {
     survives_a_failover(|_| node("node/main.js"));
 }

@@ -26,6 +26,7 @@ fn assert_receives_its_order(program: impl FnOnce(&Path) -> Command) {
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_java_program_receives_its_order() {
     assert_receives_its_order(|home| {
         let mut java = java::client(home);
@@ -36,21 +37,25 @@ fn the_java_program_receives_its_order() {
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_go_program_receives_its_order() {
     assert_receives_its_order(|_| Command::new(built("grpc-go/quickstart")));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_python_program_receives_its_order() {
     assert_receives_its_order(|_| python("python/quickstart.py"));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_node_program_receives_its_order() {
     assert_receives_its_order(|_| node("node/quickstart.js"));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_rust_program_receives_its_order() {
     assert_receives_its_order(|_| Command::new(built("grpc-rust/debug/quickstart")));
 }

@@ -37,6 +37,7 @@ const OPTIONS_VARIABLE: &str = "RATE_CONSUMER";
 /// The master is killed during a pause. A kill during a gRPC receive may lose the response, which costs a retry with or
 /// without a rate.
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn delivery_limits_hold_through_a_failover_without_a_retry() {
     let options = GroupOptions { topics: &[TOPIC], ..GroupOptions::default() };
     let mut cluster = ReplicaGroup::start(tempfile::tempdir().unwrap(), &options).unwrap();

@@ -26,31 +26,37 @@ fn passes(client: &str, further: &[&str], program: impl FnOnce(&Path) -> Command
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_java_client_works_with_tls_and_a_user() {
     passes("Java", &FURTHER, |home| jar(NEWEST_JAVA, home));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_spring_starter_works_with_tls_and_a_user() {
     passes("Spring", &[], |home| jar("grpc-spring/grpc-spring.jar", home));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_go_client_works_with_tls_and_a_user() {
     passes("Go", &FURTHER, |_| Command::new(built("grpc-go/scenarios")));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_python_client_works_with_tls_and_a_user() {
     passes("Python", &FURTHER, |_| python("python/main.py"));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_node_client_works_with_tls_and_a_user() {
     passes("Node", &FURTHER, |_| node("node/main.js"));
 }
 
 #[test]
+#[ignore = "needs an official gRPC client"]
 fn the_rust_client_works_with_tls_and_a_user() {
     passes("Rust", &FURTHER, |_| Command::new(built("grpc-rust/debug/scenarios")));
 }

@@ -41,22 +41,6 @@ const TOPIC: &str = "ENTRY_BOOKED";
 /// A comparison reads all rows, so more frequent ones would take the CPU from the consumers.
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 
-#[test]
-fn effects_match_rows_after_each_kind_of_fault() {
-    // A restart makes the SDK read the new route, which otherwise takes up to 30 s.
-    let faults = [
-        DatabaseOutage,
-        AddQueues,
-        KillWriter,
-        AddBroker(BROKER_B),
-        KillWriter,
-        KillSdkConsumer,
-        KillJavaConsumer,
-        KillMaster(BROKER_A),
-    ];
-    run(DatabaseKind::Postgres, open_group(), 1_200, &faults).unwrap();
-}
-
 mod long {
     use super::*;
 
@@ -79,25 +63,25 @@ mod long {
     }
 
     #[test]
-    #[ignore = "it takes minutes; `make test-ledger` runs it"]
+    #[ignore = "needs PostgreSQL, and is slow"]
     fn effects_match_rows_on_postgres() {
         run_on(DatabaseKind::Postgres);
     }
 
     #[test]
-    #[ignore = "it takes minutes; `make test-ledger` runs it"]
+    #[ignore = "needs MySQL, and is slow"]
     fn effects_match_rows_on_mysql() {
         run_on(DatabaseKind::MySql);
     }
 
     #[test]
-    #[ignore = "it starts five database servers; `make test-ledger` runs it"]
+    #[ignore = "needs PostgreSQL, and is slow"]
     fn effects_match_rows_when_a_shard_is_killed() {
         shards::run();
     }
 
     #[test]
-    #[ignore = "it takes minutes, and needs root; `make test-ledger` runs it"]
+    #[ignore = "needs root and Patroni, and is slow"]
     fn effects_match_rows_through_failovers_of_patroni() {
         failovers::run();
     }
@@ -194,4 +178,25 @@ fn assert_coverage(deployment: &Deployment) -> Result<()> {
         assert!(deliveries.iter().any(|delivery| delivery.broker_name == name), "{name} got no message");
     }
     Ok(())
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs PostgreSQL"]
+    fn effects_match_rows_after_each_kind_of_fault() {
+        // A restart makes the SDK read the new route, which otherwise takes up to 30 s.
+        let faults = [
+            DatabaseOutage,
+            AddQueues,
+            KillWriter,
+            AddBroker(BROKER_B),
+            KillWriter,
+            KillSdkConsumer,
+            KillJavaConsumer,
+            KillMaster(BROKER_A),
+        ];
+        run(DatabaseKind::Postgres, open_group(), 1_200, &faults).unwrap();
+    }
 }

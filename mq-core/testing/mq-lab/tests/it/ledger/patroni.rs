@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use mq_lab::group::network::{NamespaceNetwork, address};
 use mq_test_support::{TIMEOUT, workspace};
 use mq_testkit::child::LoggedChild;
-use mq_testkit::database::{binary, unpacked_command};
+use mq_testkit::programs::{debian_command, system_program};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -102,7 +102,7 @@ impl PatroniCluster {
     fn start_etcd(&mut self) -> Result<()> {
         let url = format!("http://{}:2379", address(ETCD_HOST));
         let mut command = self.network.command(ETCD_HOST);
-        command.args(server_command("etcd", "bin/etcd")?).current_dir(self.directory.path());
+        command.args(debian_command("bin/etcd")?).current_dir(self.directory.path());
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         self.etcd.start(&mut command, TIMEOUT, |_| Ok(curl(&[&format!("{url}/health")]).is_ok()))
     }
@@ -131,7 +131,7 @@ impl PatroniCluster {
         );
         let file = self.directory.path().join("haproxy.cfg");
         std::fs::write(&file, settings)?;
-        let words = server_command("haproxy", "sbin/haproxy")?;
+        let words = debian_command("sbin/haproxy")?;
         self.haproxy.start(Command::new(&words[0]).args(&words[1..]).arg("-f").arg(file), TIMEOUT, |_| Ok(true))
     }
 
@@ -157,7 +157,7 @@ impl PatroniCluster {
                 "listen": postgres,
                 "connect_address": postgres,
                 "data_dir": data,
-                "bin_dir": std::fs::canonicalize(binary("initdb")?)?.parent().map(Path::to_owned),
+                "bin_dir": std::fs::canonicalize(system_program("initdb")?)?.parent().map(Path::to_owned),
                 "pgpass": data.with_extension("pgpass"),
                 "authentication": { "superuser": { "username": "root" }, "replication": { "username": "replicator" } },
                 "pg_hba": ["host all all all trust", "host replication all all trust"],
@@ -197,13 +197,6 @@ pub(super) fn all_nodes_url() -> String {
 
 fn api_url(node: usize, path: &str) -> String {
     format!("http://{}:8008/{path}", address(node))
-}
-
-fn server_command(name: &str, path: &str) -> Result<Vec<String>> {
-    match unpacked_command(name, path) {
-        Some(words) => Ok(words),
-        None => Ok(vec![binary(name)?]),
-    }
 }
 
 fn curl(arguments: &[&str]) -> Result<String> {

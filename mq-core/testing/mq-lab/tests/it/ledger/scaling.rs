@@ -13,7 +13,7 @@ use super::deployment::Fault::{
 use super::run;
 
 #[test]
-#[ignore = "it takes minutes; `make test-scaling` runs it"]
+#[ignore = "needs PostgreSQL and SeaweedFS, and is slow"]
 fn effects_match_rows_while_a_group_is_replaced() {
     let faults = [
         // The first group starts alone, so it has the hot accounts, and the drain has to move them.

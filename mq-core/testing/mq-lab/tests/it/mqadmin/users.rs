@@ -67,6 +67,7 @@ fn start_tools(broker: &SecuredBroker) -> MqadminJvm {
 }
 
 #[test]
+#[ignore = "needs mqadmin"]
 fn commands_for_users_and_access_lists_print_their_expected_output() {
     let broker = SecuredBroker::start(&[]);
     let other_directory = TempDir::new().unwrap();

@@ -10,7 +10,6 @@ mod tier;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use mq_testkit::mutation::{self, MUTANT_VARIABLE, SourceEdit};
 use mq_testkit::process::workspace;
@@ -78,12 +77,12 @@ mod proof {
     /// Runs one test with a mutant, and returns what it has printed. The empty name is no mutant.
     fn run(program: &Path, test: &str, mutant: &str) -> String {
         let variables = [(MUTANT_VARIABLE, mutant), ("MODEL_SEEDS", "0..20000"), ("LONG_LIFE_SEEDS", "0..1")];
-        let output = Command::new(program).args(["--exact", test]).envs(variables).output().unwrap();
+        let output = mutation::test_command(program, test).envs(variables).output().unwrap();
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     #[test]
-    #[ignore = "`make test-mutants`: it compiles a copy of the sources"]
+    #[ignore = "slow: it compiles a copy of the sources"]
     fn every_mutant_fails_its_test() {
         let mut table = Vec::new();
         let mut wrong = Vec::new();

@@ -37,6 +37,7 @@ async fn send_fifo(mut client: MessagingServiceClient<Channel>, message_id: Stri
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn fifo_sends_are_stored_once_while_the_master_of_their_owner_stops() {
     let mut cluster = NamesCluster::start(NamesOptions { replicas: REPLICAS, ..NamesOptions::default() }).unwrap();
     cluster.mq(&["admin", "topic", "create", TOPIC, "--queues", "1", "--attributes", "+message.type=FIFO"]).unwrap();
@@ -68,6 +69,7 @@ async fn fifo_sends_are_stored_once_while_the_master_of_their_owner_stops() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn remove_first_lists_the_connected_grpc_clients() {
     let cluster = NamesCluster::start(NamesOptions::default()).unwrap();
     cluster.mq(&["admin", "group", "create", "packers"]).unwrap();

@@ -43,6 +43,7 @@ fn replace_broker(mut cluster: NamesCluster) -> NamesCluster {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_drain_ends_in_order_while_eight_writers_transfer() {
     let settings = vec!["drainRouteRefreshMs=1000".into(), "drainTimerHorizonMs=1000".into()];
     let cluster = NamesCluster::start(NamesOptions { names: 1, settings, ..NamesOptions::default() }).unwrap();

@@ -1,7 +1,7 @@
 //! The proof: every single fault and every pair of crashes at the 29 points of a transaction, on the real coordinator and
 //! store, the real SDK and the real inbox (docs/design/proof.md). Two runs of a plan are equal.
 //!
-//! `PROOF=HalfSent:CrashAfter:0,7 cargo test --workspace --features mq-testkit/faults --test it -- proof::simulation::the_plan` replays
+//! `PROOF=HalfSent:CrashAfter:0,7 cargo test --test it -- proof::simulation::the_plan` replays
 //! one plan.
 
 #![allow(clippy::large_futures, reason = "a run is one large future, polled where it stands")]

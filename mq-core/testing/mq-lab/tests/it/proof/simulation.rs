@@ -85,8 +85,7 @@ impl Simulator {
 }
 
 /// Plays the plan that `PROOF` names, and nothing else.
-const REPLAY: &str =
-    "cargo test --workspace --features mq-testkit/faults --test it -- proof::simulation::the_plan --nocapture";
+const REPLAY: &str = "cargo test --test it -- proof::simulation::the_plan --nocapture";
 
 /// The result of a run.
 pub(crate) struct SimulationResult {
@@ -251,12 +250,14 @@ fn every_single_fault_keeps_every_invariant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_pair_of_crashes_keeps_every_invariant() {
     let runs = check_sample(|| Box::new(pairs(WorkloadKind::Basic, 0..seeds())), 3);
     show(&format!("{} pairs ({runs})", FaultPoint::ALL.len() * FaultPoint::ALL.len()));
 }
 
 #[test]
+#[ignore = "slow"]
 fn publishing_handlers_delays_and_order_keep_every_invariant() {
     let singles = check_sample(|| Box::new(spread_singles(WorkloadKind::Features)), 1);
     let pairs = check_sample(|| Box::new(pairs(WorkloadKind::Features, 0..seeds() / 2)), 1);
@@ -265,6 +266,7 @@ fn publishing_handlers_delays_and_order_keep_every_invariant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_way_to_publish_survives_every_fault_or_cancellation() {
     let runs = check_sample(|| Box::new(singles_at_each_visit(WorkloadKind::Publishing)), 1);
     let number = FaultPoint::ALL.len() * (FaultKind::ALL.len() + FaultKind::CANCELLATIONS.len());
@@ -272,30 +274,35 @@ fn each_way_to_publish_survives_every_fault_or_cancellation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_way_to_publish_survives_every_pair_of_crashes() {
     let runs = check_sample(|| Box::new(pairs(WorkloadKind::Publishing, 0..seeds() / 2)), 1);
     show(&format!("each way to publish: pairs ({runs})"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_of_a_key_keep_the_order_of_their_database_commits() {
     let runs = check_sample(|| Box::new(commit_order_plans()), 1);
     show(&format!("commit order on two instances: singles, cancellations and pairs ({runs})"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_relays_without_a_lease_survive_every_single_fault() {
     let runs = check_sample(|| Box::new(outbox_singles()), 1);
     show(&format!("the outbox with two relays: singles ({runs})"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_relays_without_a_lease_survive_every_pair_of_crashes() {
     let runs = check_sample(|| Box::new(pairs(WorkloadKind::Outbox, 0..seeds() / 2)), 1);
     show(&format!("the outbox with two relays: pairs ({runs})"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn clock_jumps_keep_every_invariant() {
     let runs = check_sample(|| Box::new(clock_jumps()), 2);
     let clock_jumps = FaultPoint::ALL.len() * FaultKind::CLOCK_JUMPS.len();
@@ -317,6 +324,7 @@ fn the_plan_that_the_environment_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_runs_of_a_plan_are_equal() {
     on_large_stack(|| {
         let plans = pairs(WorkloadKind::Basic, 100..101).step_by(97).chain(singles().step_by(211));

@@ -106,6 +106,7 @@ fn read_across_failover(group: &mut ReplicaGroup, mut reader: JavaReader, master
 }
 
 #[test]
+#[ignore = "needs SeaweedFS and an official client"]
 fn java_consumer_reads_each_archived_queue_in_order_across_a_failover() {
     let s3 = start_s3();
     let mut group = group_with_archived_topic(&s3);
@@ -125,6 +126,7 @@ fn java_consumer_reads_each_archived_queue_in_order_across_a_failover() {
 
 /// A pop that is not acknowledged comes again later, so the messages have no order.
 #[test]
+#[ignore = "needs SeaweedFS and an official client"]
 fn grpc_simple_consumer_pops_every_archived_message_across_a_failover() {
     let s3 = start_s3();
     let mut group = group_with_archived_topic(&s3);
@@ -138,6 +140,7 @@ fn grpc_simple_consumer_pops_every_archived_message_across_a_failover() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS and an official client"]
 fn java_4_consumer_skips_nothing_when_its_offset_query_fails() {
     let bucket = tempfile::tempdir().unwrap();
     let mut broker = ArchivingBroker::start(&format!("tieredStoreFilePath={}\n", bucket.path().display()));

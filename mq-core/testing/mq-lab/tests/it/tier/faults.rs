@@ -101,6 +101,7 @@ fn assert_names(error: &str, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn wrong_credentials_are_reported_while_the_broker_keeps_its_files() {
     let s3 = start_s3();
     let broker = ArchivingBroker::start(&s3.configuration().replace(S3Server::SECRET_KEY, "mistyped-secret"));
@@ -148,16 +149,19 @@ fn assert_damage_stops_readers(damage: impl FnOnce(&S3Server, &str, Vec<u8>) -> 
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn missing_object_fails_reads_until_it_is_put_back() {
     assert_damage_stops_readers(|s3, key, _| s3.delete(key));
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn cut_object_fails_reads_until_it_is_put_back() {
     assert_damage_stops_readers(|s3, key, bytes| s3.put(key, &bytes[..bytes.len() / 4]));
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn altered_object_fails_reads_until_it_is_put_back() {
     assert_damage_stops_readers(|s3, key, mut bytes| {
         let within_first_block = bytes.len() / 4;
@@ -167,6 +171,7 @@ fn altered_object_fails_reads_until_it_is_put_back() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn second_broker_on_a_prefix_reports_a_conflict_instead_of_uploading() {
     let s3 = start_s3();
     let mut first = ArchivingBroker::start(&s3.configuration());
@@ -203,6 +208,7 @@ fn delaying_proxy(server: SocketAddr, delay: Arc<Mutex<Duration>>) -> Proxy {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn kills_during_uploads_lose_no_message() {
     const KILLS: u32 = 5;
     let s3 = start_s3();

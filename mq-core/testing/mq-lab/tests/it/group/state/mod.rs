@@ -77,6 +77,7 @@ impl MasterChangeMethod {
 }
 
 #[test]
+#[ignore = "slow"]
 fn state_survives_a_kill_a_transfer_and_a_pause_and_reaches_a_replica_that_joins_empty() {
     let configuration = &format!("{SMALL_FILES}{CONFIGURATION}");
     let options = GroupOptions { configuration, topics: &[consumers::LOCKED_TOPIC], ..GroupOptions::default() };

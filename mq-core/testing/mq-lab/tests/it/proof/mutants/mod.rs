@@ -5,10 +5,9 @@
 mod catalog;
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::{LazyLock, Mutex};
 
-use mq_testkit::mutation::{MUTANT_VARIABLE, SourceEdit};
+use mq_testkit::mutation::{MUTANT_VARIABLE, SourceEdit, test_command};
 use mq_testkit::process::workspace;
 
 use super::points::{FaultPlan, FaultPoint, WorkloadKind};
@@ -30,7 +29,7 @@ pub(super) fn active() -> Option<&'static Mutant> {
         let mutant =
             mutant.unwrap_or_else(|| panic!("{MUTANT_VARIABLE}={name} is not a mutant of proof/mutants/catalog.rs"));
         let is_here = mutant.edits.is_empty() || module_path!().starts_with("mutants::");
-        assert!(is_here, "{name} is in the program {PROGRAM} only, which `make test-mutants` builds");
+        assert!(is_here, "{name} is in the program {PROGRAM} only, which the test `mutants::proof` builds");
         Some(mutant)
     });
     *ACTIVE
@@ -79,8 +78,8 @@ fn first_run_that_catches_the_active_mutant() {
 
 /// Returns the first run that sees the mutant, and the violation.
 fn catch(program: &Path, mutant: &Mutant) -> Option<(String, String)> {
-    let child = Command::new(program)
-        .args(["--exact", "proof::mutants::first_run_that_catches_the_active_mutant", "--nocapture"])
+    let child = test_command(program, "proof::mutants::first_run_that_catches_the_active_mutant")
+        .arg("--nocapture")
         .env(MUTANT_VARIABLE, mutant.name)
         .output()
         .unwrap();
@@ -110,7 +109,7 @@ fn assert_all_caught(program: &Path, mutants: &[&Mutant]) {
             continue;
         };
         table.push(format!("{:<23} {plan:<32} {violation}", mutant.name));
-        // The sample of `make test-proof` may lack this plan, so the real code plays it here.
+        // The simulation's sample may lack this plan, so the real code plays it here.
         let control: FaultPlan = plan.parse().unwrap();
         if let Some(violation) = on_large_stack(move || run_plan(control, 2).violation) {
             wrong.push(format!("{plan} fails without a mutant: {violation}"));
@@ -134,6 +133,7 @@ fn every_mutant_is_documented() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_mutant_without_edits_is_caught() {
     let beside: Vec<_> = MUTANTS.iter().filter(|mutant| mutant.edits.is_empty()).collect();
     assert_all_caught(&std::env::current_exe().unwrap(), &beside);

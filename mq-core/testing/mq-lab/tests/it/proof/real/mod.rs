@@ -103,6 +103,7 @@ fn cases() -> Vec<FaultCase> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, and is slow"]
 fn rows_messages_and_effects_agree_after_every_single_fault() {
     let server = DatabaseServer::start(DatabaseKind::Postgres, &[("max_connections", "300")]).unwrap();
     let (cases, next, table) = (cases(), Mutex::new(0), Mutex::new(BTreeMap::new()));

@@ -45,6 +45,7 @@ impl TestSaleShop {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn sale_opens_and_ends_on_schedule() {
     let shop = TestSaleShop::open(CLOSE_LATE).await;
     let planned = sale("s1", Some(now_ms() + 1_500), None);
@@ -70,6 +71,7 @@ async fn sale_opens_and_ends_on_schedule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn sale_follows_operator_actions() {
     let shop = TestSaleShop::open(CLOSE_LATE).await;
     shop.plan(&sale("s1", Some(now_ms() + HOUR_MS), None)).await;
@@ -117,6 +119,7 @@ async fn winners_keep_their_units(end_sale: impl AsyncFnOnce(&TestSaleShop)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn winners_in_the_queue_keep_their_units_when_the_sale_ends() {
     Box::pin(winners_keep_their_units(async |shop| {
         shop.orders_db.execute_unprepared(&format!("UPDATE sales SET ends_ms = {}", now_ms())).await.unwrap();
@@ -125,11 +128,13 @@ async fn winners_in_the_queue_keep_their_units_when_the_sale_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn winners_in_the_queue_keep_their_units_when_the_sale_is_stopped() {
     Box::pin(winners_keep_their_units(async |shop| assert_eq!(shop.act("stop").await.1["phase"], "closed"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn winners_in_the_queue_keep_their_units_when_redis_loses_the_stopped_sale() {
     Box::pin(winners_keep_their_units(async |shop| {
         shop.act("stop").await;
@@ -139,6 +144,7 @@ async fn winners_in_the_queue_keep_their_units_when_redis_loses_the_stopped_sale
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn invalid_sale_is_rejected_with_named_problem() {
     let shop = TestSaleShop::open(CLOSE_LATE).await;
     let now = now_ms();
@@ -173,6 +179,7 @@ async fn invalid_sale_is_rejected_with_named_problem() {
 
 /// Buyers come all the time, to both instances, while Redis is killed, restored from an old snapshot, and flushed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn a_sale_whose_redis_is_lost_reopens_by_itself_and_sells_every_unit_once() {
     let mut shop = TestSaleShop::open(CLOSE_LATE).await;
     let other = shop.add_instance().await;

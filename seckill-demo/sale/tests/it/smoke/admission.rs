@@ -10,6 +10,7 @@ use flash_sale::buyer::{Buyer, BuyerRequestError};
 use crate::shop::{CLOSE_LATE, ShopOptions, TestSaleShop, session};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn purchase_is_rejected_when_proof_ticket_or_quantity_is_invalid() {
     let shop = TestSaleShop::open(CLOSE_LATE).await;
     shop.sell(5).await;
@@ -57,6 +58,7 @@ async fn purchase_is_rejected_when_proof_ticket_or_quantity_is_invalid() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn only_the_sender_gets_retry_after_when_rate_limit_is_exceeded() {
     let shop = TestSaleShop::with(ShopOptions { requests: 1, ..ShopOptions::default() }).await;
     shop.sell(1).await;

@@ -61,6 +61,7 @@ pub(crate) async fn redis<T: redis::FromRedisValue>(server: &RedisServer, comman
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_reservation_is_made_once_per_id_and_user_and_never_beyond_the_stock() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -90,6 +91,7 @@ async fn a_reservation_is_made_once_per_id_and_user_and_never_beyond_the_stock()
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn peek_predicts_reservation_without_changing_stock() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -109,6 +111,7 @@ async fn peek_predicts_reservation_without_changing_stock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis"]
 async fn a_hundred_buyers_race_for_the_last_units() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -125,6 +128,7 @@ async fn a_hundred_buyers_race_for_the_last_units() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_checkback_commits_what_is_reserved_and_fences_what_is_not() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -147,6 +151,7 @@ async fn a_checkback_commits_what_is_reserved_and_fences_what_is_not() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn units_come_back_once() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -216,6 +221,7 @@ impl RedisFailure {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn gate_stays_closed_until_rebuilt_when_redis_loses_it() {
     for loss in [RedisFailure::Killed, RedisFailure::Flushed, RedisFailure::OldSnapshot, RedisFailure::Log] {
         let mut server = RedisServer::start().unwrap();
@@ -254,6 +260,7 @@ async fn gate_stays_closed_until_rebuilt_when_redis_loses_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn rebuilt_gate_loads_orders_and_rejects_previous_epoch() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -275,6 +282,7 @@ async fn rebuilt_gate_loads_orders_and_rejects_previous_epoch() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_gate_has_one_builder_and_nothing_is_settled_while_it_builds() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -304,6 +312,7 @@ async fn a_gate_has_one_builder_and_nothing_is_settled_while_it_builds() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn an_old_command_undoes_no_newer_one_and_units_are_added_once() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -327,6 +336,7 @@ async fn an_old_command_undoes_no_newer_one_and_units_are_added_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_sale_that_is_over_admits_nobody_although_its_gate_was_never_closed() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -338,6 +348,7 @@ async fn a_sale_that_is_over_admits_nobody_although_its_gate_was_never_closed() 
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_redis_that_may_evict_gets_no_gate() {
     let server = RedisServer::start().unwrap();
     redis::<()>(&server, &["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).await.unwrap();
@@ -347,6 +358,7 @@ async fn a_redis_that_may_evict_gets_no_gate() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn reservations_never_expire() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();
@@ -361,6 +373,7 @@ async fn reservations_never_expire() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn gate_admits_nobody_when_redis_is_down() {
     let server = RedisServer::start().unwrap();
     let gate = RedisStockGate::connect(&server.url()).unwrap();

@@ -69,6 +69,7 @@ impl EventStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis and nginx"]
 async fn nginx_caches_only_the_state_of_a_sale_and_that_it_is_sold_out() {
     let shop = TestSaleShop::with(ShopOptions { cache_ttl: Duration::from_secs(3600), ..ShopOptions::default() }).await;
     let proxy = NginxProxy::open(&shop).await;
@@ -109,6 +110,7 @@ async fn nginx_caches_only_the_state_of_a_sale_and_that_it_is_sold_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis and nginx"]
 async fn winner_who_repeats_her_request_after_a_loser_is_accepted() {
     let shop = TestSaleShop::with(ShopOptions { cache_ttl: Duration::from_secs(3600), ..ShopOptions::default() }).await;
     let proxy = NginxProxy::open(&shop).await;
@@ -124,6 +126,7 @@ async fn winner_who_repeats_her_request_after_a_loser_is_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis and nginx"]
 async fn a_unit_that_comes_back_is_sold_through_nginx() {
     let shop = TestSaleShop::open(CLOSE_LATE).await;
     let proxy = NginxProxy::open(&shop).await;
@@ -137,6 +140,7 @@ async fn a_unit_that_comes_back_is_sold_through_nginx() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis and nginx"]
 async fn queue_position_is_streamed_until_purchase_is_decided() {
     let shop = TestSaleShop::open(CLOSE_LATE).await;
     topics::init_order_rate(&shop.cluster.name_servers(), 1).await.unwrap();
