@@ -24,21 +24,19 @@ SCENARIOS = {**sending.SCENARIOS, **consuming.SCENARIOS, **transactions.SCENARIO
 
 
 def attempt(name_server, name):
-    """Prints the outcome of the scenario, and returns false if it failed."""
+    """Returns the line with the outcome of the scenario."""
     started = time.monotonic()
     fixture = Fixture(name_server, name)
     try:
         SCENARIOS[name](fixture)
-        print(f"PASS {name} ({(time.monotonic() - started) * 1000:.0f} ms)", flush=True)
+        return f"PASS {name} ({(time.monotonic() - started) * 1000:.0f} ms)"
     except Absent as reason:
-        print(f"ABSENT {name}: {reason}", flush=True)
+        return f"ABSENT {name}: {reason}"
     except Exception as failure:
-        print(f"FAIL {name}: {failure!r}", flush=True)
         traceback.print_exc()
-        return False
+        return f"FAIL {name}: {failure!r}"
     finally:
         fixture.close()
-    return True
 
 
 def main():
@@ -49,7 +47,9 @@ def main():
     # of a process share one client inside the binary, which is not made for several threads that start them.
     with ProcessPoolExecutor(len(chosen), multiprocessing.get_context("spawn")) as pool:
         outcomes = list(pool.map(functools.partial(attempt, sys.argv[1]), chosen))
-    sys.exit(0 if all(outcomes) else 1)
+    # Only this process prints, because the lines of several processes can interleave.
+    print("\n".join(outcomes))
+    sys.exit(1 if any(outcome.startswith("FAIL") for outcome in outcomes) else 0)
 
 
 if __name__ == "__main__":
