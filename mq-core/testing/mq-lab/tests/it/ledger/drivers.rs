@@ -37,6 +37,8 @@ impl DriverWriter {
         let urls: Vec<_> = shards.clone().map(|shard| databases[shard as usize].tcp_url()).collect();
         let mut environment = cluster.user_environment();
         environment.push(("DRIVER_SHARDS", urls.join(" ")));
+        // During a failover, HAProxy 3.0.11 can leave a new connection unanswered. By default, pgx waits for it forever.
+        environment.push(("PGCONNECT_TIMEOUT", "10".into()));
         let options = ServiceOptions {
             database: urls[0],
             group: OUTBOX_GROUP,
