@@ -88,7 +88,7 @@ test-smoke: pages $(nextest_tool)/installed ## Runs the ignored tests in modules
 	$(playwright) $(console_web) -- checkback.spec --grep 'the overview leads'
 
 test-all: ## Runs the next four targets, which take hours; needs root, Debian and micromamba
-	$(MAKE) --keep-going test-slow test-browser test-libraries test-builds
+	$(MAKE) --keep-going test-builds test-libraries test-browser test-slow
 
 PROFILE := default
 # Each run has a new seed. SEED=NUMBER repeats one.
