@@ -73,8 +73,7 @@ lint: node_modules/.package-lock.json ## Checks the format, the pages, clippy an
 # JVMs load native libraries from there, so the mount must allow that.
 in_memory := $(shell [ "$$(df --output=avail /dev/shm 2>/dev/null | tail -n 1)" -gt 4194304 ] 2>/dev/null && \
 	! grep -qs ' /dev/shm .*noexec' /proc/mounts && echo TMPDIR=/dev/shm)
-# A job in the background ignores SIGINT, and so would the programs that a test interrupts.
-nextest := env --default-signal=INT $(in_memory) $(built) $(nextest_tool)/bin/cargo-nextest nextest run
+nextest := $(in_memory) $(built) $(nextest_tool)/bin/cargo-nextest nextest run
 playwright := $(in_memory) npm test --silent --workspace
 databases := initdb mariadb-install-db my_print_defaults
 system_servers := $(demo_programs) $(databases) ip nsenter

@@ -98,7 +98,7 @@ fn tail(cli: &AdminCli, directory: &Path) {
     let [(watching, mut seen), _] = all_watching;
     let mut again = MqProcess::start(&[&watch[..], &["--from", "start", "--count", "44"]].concat());
     assert_eq!((0..44).filter(|_| seen.remove(&unique_key(&again.line()))).count(), 44, "from a given start");
-    watching.stop_with_signal(rustix::process::Signal::INT);
+    watching.stop();
     let error = cli.expect_error("message read news --until 1h --watch");
     assert!(error.contains("--watch has no end"), "{error}");
     cli.json("topic delete news --yes");

@@ -130,13 +130,9 @@ impl MqProcess {
     }
 
     /// Sends SIGTERM and returns the exit status.
-    pub(crate) fn stop(self) -> ExitStatus {
-        self.stop_with_signal(Signal::TERM)
-    }
-
-    pub(crate) fn stop_with_signal(mut self, signal: Signal) -> ExitStatus {
-        kill_process(Pid::from_child(&self.child), signal).expect("it runs");
-        eventually_blocking(format!("mq ends after {signal:?}"), || self.child.try_wait().expect("a child"))
+    pub(crate) fn stop(mut self) -> ExitStatus {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("it runs");
+        eventually_blocking("mq ends after SIGTERM", || self.child.try_wait().expect("a child"))
     }
 
     pub(crate) fn kill(mut self) {
