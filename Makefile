@@ -86,12 +86,13 @@ test-smoke: pages $(nextest_tool)/installed ## Runs the ignored tests in modules
 	$(playwright) $(shop_web) -- purchase --grep 'order-service dies'
 	$(playwright) $(console_web) -- checkback.spec --grep 'the overview leads'
 
-test-all: ## Runs the next four targets, which take hours; needs root, Debian and micromamba
+test-all: ## Runs the next four targets, which take hours; they need root, Debian, Go 1.24 and micromamba
 	$(MAKE) --keep-going test-builds test-libraries test-browser test-slow
 
 PROFILE := default
-# Each run has a new seed. SEED=NUMBER repeats one.
-SEED := $(shell echo $$RANDOM)
+# Each run has a new seed, which the tests read from the environment. TEST_SEED=NUMBER repeats one.
+seed := TEST_SEED=$(or $(TEST_SEED),$(shell echo $$RANDOM))
+all_cases := PROOF_SHARE=all CHECKBACK_CRASHES=20
 slow_tests := $(nextest) --features txn-sdk/slow-tests --run-ignored all
 
 test-slow: pages servers $(nextest_tool)/installed ## Runs all Rust tests; PROFILE=NAME chooses an area, and ARGS=NAME a test
@@ -99,8 +100,8 @@ test-slow: pages servers $(nextest_tool)/installed ## Runs all Rust tests; PROFI
 	for language in go node python spring; do $(MAKE) -C txn/clients/$$language example; done
 	$(MAKE) -C order-service/tests/it/stripe
 	$(MAKE) -C docker image-tools
-	TEST_SEED=$(SEED) MODEL_SEEDS=0..2000 LONG_LIFE_SEEDS=0..12 $(slow_tests) --profile $(PROFILE) $(ARGS) || \
-		{ echo "To repeat a test with this seed: make test-slow SEED=$(SEED) ARGS=NAME"; exit 1; }
+	$(seed) MODEL_SEEDS=0..2000 LONG_LIFE_SEEDS=0..12 $(slow_tests) --profile $(PROFILE) $(ARGS) || \
+		{ echo "To repeat a test with the same cases: make test-slow $(strip $(seed) $(if $(PROOF_SHARE),$(all_cases))) ARGS=NAME"; exit 1; }
 
 test-browser: pages ## Drives Chromium through the shop and the console; PICTURES=/DIRECTORY keeps screenshots
 	@$(require) $(demo_programs) $(browser_programs)
@@ -134,8 +135,8 @@ test-builds: servers ## Checks the doctests, other sets of features, the alerts,
 
 # Only the simulations of replica groups repay an optimised build.
 proof: ## Runs the Rust tests with all their cases instead of a sample, which takes hours
-	PROOF_SHARE=all CHECKBACK_CRASHES=20 $(MAKE) test-slow SEED=$(SEED) ARGS='-- --skip group::faults::'
-	TEST_SEED=$(SEED) PROOF_SHARE=all MODEL_SEEDS=0..20000 LONG_LIFE_SEEDS=0..1000 $(nextest) --run-ignored all --release \
+	$(MAKE) test-slow $(seed) $(all_cases) ARGS='-- --skip group::faults::'
+	$(seed) $(all_cases) MODEL_SEEDS=0..20000 LONG_LIFE_SEEDS=0..1000 $(nextest) --run-ignored all --release \
 		--package mq-broker --package mq-replica --test it group::faults:: long_life:: model::
 
 soak: pages ## Kills the shop's processes under load, then checks its tables; ARGS="--minutes 5 --seed 1"
@@ -208,11 +209,11 @@ clean: ## Removes everything that was built
 all_databases := order-service/mysql,order-service/postgres
 dist_build := cargo build --profile dist --workspace --features $(all_databases)
 
-# The first word of ARGS names the benchmark. Only two of them run MySQL, which needs `servers`.
+# The first word of ARGS names the benchmark. Only one of them runs MySQL, which needs `servers`.
 benchmark := $(firstword $(ARGS))
 
-bench: $(if $(filter inbox expiry,$(benchmark)),servers) ## Measures the broker; ARGS chooses another benchmark of performance.md
-	@$(require) cargo cc $(if $(filter languages names txn,$(benchmark)),$(databases))
+bench: $(if $(filter inbox,$(benchmark)),servers) ## Measures the broker; ARGS chooses another benchmark of performance.md
+	@$(require) cargo cc $(if $(filter expiry languages names txn,$(benchmark)),$(databases))
 	$(if $(filter apache cluster languages names txn,$(benchmark)),$(MAKE) -C $(clients) bench-$(benchmark))
 	$(dist_build) --bin mq --bin mq-lab --bin txn-relay
 	BUILT_PROGRAMS=$(CURDIR)/target/dist target/dist/mq-lab bench $(or $(ARGS),apache --ours-only --runs 1 --warmup 1)
