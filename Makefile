@@ -87,7 +87,7 @@ test-smoke: pages $(nextest_tool)/installed ## Runs the ignored tests in modules
 	$(playwright) $(console_web) -- checkback.spec --grep 'the overview leads'
 
 test-all: ## Runs the next four targets, which take hours; they need root, Debian, Go 1.24 and micromamba
-	$(MAKE) --keep-going test-builds test-libraries test-browser test-slow
+	$(MAKE) --keep-going test-browser test-libraries test-builds test-slow
 
 PROFILE := default
 # Each run has a new seed, which the tests read from the environment. TEST_SEED=NUMBER repeats one.
@@ -118,7 +118,6 @@ test-libraries: pages servers $(nextest_tool)/installed ## Tests the libraries f
 			$(slow_tests) --profile languages python django alembic; \
 	done
 
-test-builds: export PATH := $(CURDIR)/target/servers/bin:$(PATH)
 test-builds: servers ## Checks the doctests, other sets of features, the alerts, the workflows and the packages
 	cargo test --doc
 	cargo clippy --workspace --features $(all_databases) --lib --bins -- -D warnings
@@ -129,8 +128,8 @@ test-builds: servers ## Checks the doctests, other sets of features, the alerts,
 	cargo test --package mq-store --features portable,failpoints -- --include-ignored
 	promtool check rules docker/monitoring/alerts.yaml
 	promtool test rules docker/monitoring/alerts_test.yaml
-	actionlint .github/workflows/*.yaml
-	shellcheck $(addprefix docker/,build-images build-packages list-dependencies test-packages deb/postinst deb/prerm deb/postrm)
+	target/servers/bin/actionlint -shellcheck target/servers/bin/shellcheck .github/workflows/*.yaml
+	target/servers/bin/shellcheck $(addprefix docker/,build-images build-packages list-dependencies test-packages deb/postinst deb/prerm deb/postrm)
 	$(MAKE) -C docker test-packages
 
 # Only the simulations of replica groups repay an optimised build.

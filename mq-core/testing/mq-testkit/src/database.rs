@@ -312,7 +312,8 @@ impl DatabaseServer {
         let server = Self { kind, directory: temporary.keep(), supervisor, tcp };
         let created = create.output().with_context(|| format!("{create:?} does not start"))?;
         if !created.status.success() {
-            bail!("{create:?} failed:\n{}", String::from_utf8_lossy(&created.stderr));
+            // mariadb-install-db reports its errors on standard output.
+            bail!("{create:?} failed:\n{}", String::from_utf8_lossy(&[created.stdout, created.stderr].concat()));
         }
         server.resume()?;
         Ok(server)
