@@ -1,6 +1,7 @@
 //! How far a consumer group is behind the end of a topic. Any client can ask, without joining the group.
 
 use mq_protocol::body::MessageQueue;
+use mq_protocol::cluster::BrokerState;
 use mq_protocol::ids::QueueOffset;
 
 use crate::client::Client;
@@ -36,7 +37,8 @@ impl Client {
         Ok(ends)
     }
 
-    /// Returns how many messages before these offsets a group has not committed yet.
+    /// Returns how many messages before these offsets a group has not committed yet. The queues of a broker that has since
+    /// been removed from the cluster count as empty.
     ///
     /// # Errors
     ///
@@ -44,13 +46,25 @@ impl Client {
     pub async fn lag_before(&self, group: &str, ends: &[(MessageQueue, QueueOffset)]) -> Result<u64, ClientError> {
         let mut lag = 0;
         for (queue, end) in ends {
-            let done = self.0.committed(&group.into(), queue).await?.unwrap_or_default();
+            let done = match Box::pin(self.committed(group, queue)).await {
+                Err(ClientError::Route(RouteError::NoBroker { .. })) if self.is_on_removed_broker(queue).await => {
+                    continue;
+                }
+                committed => committed?.unwrap_or_default(),
+            };
             if done < *end {
                 // The messages before the queue's first have expired, or belong to a deleted topic.
                 lag += end.0.saturating_sub(done.max(self.0.min_offset(queue).await?).0);
             }
         }
         Ok(lag)
+    }
+
+    /// A broker that is only down leaves the route, too. The other brokers know the difference.
+    async fn is_on_removed_broker(&self, queue: &MessageQueue) -> bool {
+        Box::pin(self.0.refresh_cluster(&queue.topic.as_str().into())).await;
+        let view = self.0.cluster.view.load();
+        view.names.get(&queue.broker_name).is_some_and(|broker| broker.state == BrokerState::Removed)
     }
 
     /// Returns how many messages of a topic a group has not committed yet. Zero if the topic does not exist.

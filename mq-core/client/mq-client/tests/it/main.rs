@@ -6,6 +6,7 @@ mod cluster;
 mod consumers;
 mod failover;
 mod failures;
+mod lag;
 mod moves;
 mod operator_requests;
 mod producers;
