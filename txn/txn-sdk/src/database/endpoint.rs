@@ -21,6 +21,7 @@ use super::{
     connection_limit::ConnectionQuota,
     driver::DriverConnection,
     priority::{Priority, PrioritySemaphore},
+    query::StatementBatching,
     replication::ReplicationState,
     setup::ServerFeatures,
 };
@@ -175,6 +176,10 @@ impl DatabaseEndpoint {
             permits,
             limit_permit,
         })
+    }
+
+    pub(super) fn batching(&self) -> StatementBatching {
+        self.features.get().map_or(StatementBatching::OneScript, |features| features.batching)
     }
 
     /// Connections take turns, so that health checks reach them all. Under a limit, the spare ones must stay idle instead.

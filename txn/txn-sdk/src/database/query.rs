@@ -35,6 +35,43 @@ pub enum SqlRequest<'r> {
     Statement(String, Vec<SqlValue<'r>>),
 }
 
+/// How a server receives consecutive statements of an open transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StatementBatching {
+    OneScript,
+    /// If Galera aborts a transaction between two statements of a script, it reports no error, and the remaining statements
+    /// commit by themselves. Seen with MariaDB 10.11 and Galera 26.4.
+    SeparateRequests,
+}
+
+impl StatementBatching {
+    /// Runs the statements until one fails, and returns the output of all of them.
+    pub(crate) async fn run(self, tx: &mut dyn SqlExecutor, statements: &[String]) -> Result<SqlOutput, DatabaseError> {
+        if self == Self::OneScript {
+            return tx.run_script(statements.join("; ")).await;
+        }
+        let mut total = SqlOutput::default();
+        for statement in statements {
+            let output = tx.run_script(statement.clone()).await?;
+            total.statements += output.statements;
+            total.rows_affected += output.rows_affected;
+            total.rows.extend(output.rows);
+        }
+        Ok(total)
+    }
+
+    /// Returns one request for statements that a cancelled call must not separate. In a compound statement, MariaDB reports
+    /// Galera's abort. Such a statement does not return the output of its parts.
+    pub(crate) fn one_request(self, statements: &[String]) -> String {
+        let script = statements.join("; ");
+        if self == Self::OneScript || statements.len() == 1 {
+            script
+        } else {
+            format!("BEGIN NOT ATOMIC {script}; END")
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct SqlOutput {
     /// How many statements completed.

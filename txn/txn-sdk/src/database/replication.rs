@@ -250,12 +250,12 @@ pub(crate) async fn write_barrier(tx: &mut SqlTransaction) -> Result<(), Databas
     }
     let [high, low, ..] = uuid::Uuid::new_v4().into_bytes();
     let key = 2 + u32::from(u16::from_be_bytes([high, low]));
-    let sql = format!(
-        "INSERT INTO checkback_schema (one, version) SELECT {key}, 0 FROM DUAL WHERE {MYSQL_IS_WRITABLE} AND {};
-        DELETE FROM checkback_schema WHERE one = {key}",
-        Engine::MySql.is_durable()
-    );
-    if tx.run_script(sql).await?.rows_affected > 0 {
+    let may_write = format!("{MYSQL_IS_WRITABLE} AND {}", Engine::MySql.is_durable());
+    let statements = [
+        format!("INSERT INTO checkback_schema (one, version) SELECT {key}, 0 FROM DUAL WHERE {may_write}"),
+        format!("DELETE FROM checkback_schema WHERE one = {key}"),
+    ];
+    if tx.session().batching().run(tx, &statements).await?.rows_affected > 0 {
         return Ok(());
     }
     require_primary(tx).await?;

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::{sleep, timeout};
 
-use super::{DatabaseError, Engine, SqlRequest, SqlRow, endpoint::DatabaseEndpoint};
+use super::{DatabaseError, Engine, SqlRequest, SqlRow, endpoint::DatabaseEndpoint, query::StatementBatching};
 
 /// The pause before each lookup of a session, and the timeout of the lookup.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
@@ -138,6 +138,10 @@ impl Session {
 
     pub(crate) fn engine(&self) -> Engine {
         self.endpoint.pool.engine()
+    }
+
+    pub(crate) fn batching(&self) -> StatementBatching {
+        self.endpoint.batching()
     }
 
     pub(crate) fn is_discarded(&self) -> bool {

@@ -4,17 +4,22 @@ use std::time::Duration;
 
 use backon::{ConstantBuilder, Retryable};
 
-use super::{DatabaseError, Engine, SdkPool, session::SessionLabel};
+use super::{DatabaseError, Engine, SdkPool, query::StatementBatching, session::SessionLabel};
 
 pub(super) struct ServerFeatures {
     pub(super) has_advisory_locks: bool,
     pub(super) logs_statements: bool,
+    pub(super) batching: StatementBatching,
 }
 
 impl SdkPool {
     /// Switches SQLite to WAL, and checks MySQL's storage engine and PostgreSQL's pooler.
     pub(crate) async fn set_up(&self) -> Result<(), DatabaseError> {
         self.endpoint.features.get_or_try_init(|| Box::pin(self.examine())).await.map(drop)
+    }
+
+    pub(crate) fn batching(&self) -> StatementBatching {
+        self.endpoint.batching()
     }
 
     async fn examine(&self) -> Result<ServerFeatures, DatabaseError> {
@@ -30,10 +35,15 @@ impl SdkPool {
             Engine::MySql => self.require_innodb().await?,
             Engine::Postgres => {}
         }
-        let sql = "SHOW VARIABLES WHERE variable_name = 'binlog_format' AND value = 'STATEMENT'";
-        let logs_statements =
-            self.engine() == Engine::MySql && !self.run_without_transaction(sql.to_owned()).await?.rows.is_empty();
-        Ok(ServerFeatures { has_advisory_locks: self.has_advisory_locks().await?, logs_statements })
+        let logs_statements = self.has_mysql_setting("binlog_format", "STATEMENT").await?;
+        let is_galera = self.has_mysql_setting("wsrep_on", "ON").await?;
+        let batching = if is_galera { StatementBatching::SeparateRequests } else { StatementBatching::OneScript };
+        Ok(ServerFeatures { has_advisory_locks: self.has_advisory_locks().await?, logs_statements, batching })
+    }
+
+    async fn has_mysql_setting(&self, name: &'static str, value: &'static str) -> Result<bool, DatabaseError> {
+        let sql = format!("SHOW VARIABLES WHERE variable_name = '{name}' AND value = '{value}'");
+        Ok(self.engine() == Engine::MySql && !self.run_without_transaction(sql).await?.rows.is_empty())
     }
 
     async fn has_advisory_locks(&self) -> Result<bool, DatabaseError> {

@@ -7,6 +7,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{
     DatabaseError, Engine, SdkPool, SqlCommitError, SqlOutput, SqlTransaction, SqlTransactionPurpose,
     lease::run_all,
+    query::StatementBatching,
     replication::{ReplicationBarrier, ServerSample, select_primary},
 };
 use crate::clock::timeout;
@@ -77,7 +78,8 @@ impl UserTransaction {
         let guard = [engine.verify_guard().to_owned()];
         let select_primary = [select_primary(engine)];
         // Until the guard has responded, a lost connection proves no rollback. The user's own COMMIT or DDL may have committed.
-        if last.iter().map(String::len).sum::<usize>() <= MAX_SCRIPT_BYTES {
+        let is_small = last.iter().map(String::len).sum::<usize>() <= MAX_SCRIPT_BYTES;
+        if is_small && self.pool.batching() == StatementBatching::OneScript {
             let statements = [&guard, last, &select_primary].concat();
             return run_all(&mut self.tx, &statements).await.map_err(SqlCommitError::classify);
         }
@@ -107,13 +109,13 @@ async fn begin_and_run(
     first: &[String],
     permits: Vec<OwnedSemaphorePermit>,
 ) -> Result<SqlTransaction, DatabaseError> {
-    if !pool.adapter.is_simulated() && !is_armed("txn-begun") {
+    if pool.batching() == StatementBatching::OneScript && !pool.adapter.is_simulated() && !is_armed("txn-begun") {
         return pool.begin_with(SqlTransactionPurpose::User, first, permits).await;
     }
     let mut tx = pool.begin_with(SqlTransactionPurpose::User, &[], permits).await?;
     reach("txn-begun");
     if !first.is_empty() {
-        run_all(&mut tx, first).await?;
+        pool.batching().run(&mut tx, first).await?;
     }
     Ok(tx)
 }

@@ -88,10 +88,10 @@ impl<D: Database> TxnProducer<D> {
             publication.reject();
             return Err(TxnError::NoTransaction);
         }
-        let sql = writes::statements(tx.engine(), publication.write(true).as_slice()).join("; ");
+        let statements = writes::statements(tx.engine(), publication.write(true).as_slice());
         let (receipt, guard) = publication.finish();
         watch.guard = guard;
-        let inserted = tx.run_script(sql).await;
+        let inserted = tx.run_script(self.pool().batching().one_request(&statements)).await;
         if let Some(relay) = &self.shared().relay {
             // The relay polls quickly from now on, and so finds the row soon after its commit.
             relay.wake();

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::database::{DatabaseError, Engine, SdkPool, SqlExecutor, SqlRow, select_primary};
+use crate::database::{DatabaseError, Engine, SdkPool, SqlExecutor, SqlRow, SqlTransaction, select_primary};
 use crate::id::{DatabaseId, TransactionId};
 
 pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(6);
@@ -90,7 +90,7 @@ pub(crate) async fn select_snapshot(pool: &SdkPool, with_backlogs: bool) -> Resu
 
 /// Takes or renews the leases of `groups`, except those that another holder has. Returns all holders.
 pub(crate) async fn acquire(
-    tx: &mut dyn SqlExecutor,
+    tx: &mut SqlTransaction,
     groups: &[String],
     holder: TransactionId,
 ) -> Result<LeaseHolders, DatabaseError> {
@@ -104,17 +104,19 @@ pub(crate) async fn acquire(
     for group in groups.iter().map(|group| engine.text_literal(group)) {
         statements.push(format!(
             "INSERT INTO checkback_lease (producer_group, holder, until_ms) VALUES ({group}, {holder}, 0)
-            {} until_ms = checkback_lease.until_ms;
-            UPDATE checkback_lease SET holder = {holder}, until_ms = {} + {}
+            {} until_ms = checkback_lease.until_ms",
+            engine.on_conflict_update("producer_group")
+        ));
+        statements.push(format!(
+            "UPDATE checkback_lease SET holder = {holder}, until_ms = {} + {}
             WHERE producer_group = {group} AND (holder = {holder} OR NOT ({}))",
-            engine.on_conflict_update("producer_group"),
             engine.now_ms(),
             LEASE_DURATION.as_millis(),
             is_valid(engine)
         ));
     }
     statements.push(select_holders(engine));
-    tx.run_script(statements.join("; ")).await?.rows.iter().map(read_holder).collect()
+    tx.session().batching().run(tx, &statements).await?.rows.iter().map(read_holder).collect()
 }
 
 pub(crate) async fn release(tx: &mut dyn SqlExecutor, group: &str, holder: TransactionId) -> Result<(), DatabaseError> {

@@ -10,7 +10,7 @@ use mq_protocol::ids::UnixMillis;
 use super::GroupId;
 use super::expiry::{AgeColumn, ExpiringRows, on_index, run_on_index, with_index};
 use super::order::{OrderKey, OrderRow, without_snapshot_check};
-use crate::database::{DatabaseError, Engine, SdkPool, SqlExecutor, SqlRow};
+use crate::database::{DatabaseError, Engine, SdkPool, SqlExecutor, SqlRow, SqlTransaction};
 use crate::id::DatabaseId;
 
 /// The number of a row in the outbox. The numbers of one order key are in commit order.
@@ -260,20 +260,21 @@ fn is_row(engine: Engine, row: &StoredRow) -> String {
 }
 
 /// Deletes the rows, and returns whether all of them were still there.
-pub(crate) async fn delete(tx: &mut dyn SqlExecutor, rows: &[&StoredRow]) -> Result<bool, DatabaseError> {
+pub(crate) async fn delete(tx: &mut SqlTransaction, rows: &[&StoredRow]) -> Result<bool, DatabaseError> {
     let engine = tx.engine();
-    let sql = if engine == Engine::Postgres {
-        format!(
+    let output = if engine == Engine::Postgres {
+        let sql = format!(
             "DELETE FROM checkback_outbox WHERE seq IN ({}) AND id IN ({})",
             sequence_list(rows.iter().map(|row| row.seq)),
             Vec::from_iter(rows.iter().map(|row| engine.text_literal(&row.row.id))).join(", ")
-        )
+        );
+        run_on_index(tx, &sql).await?
     } else {
         // For a list of keys, MySQL might scan the table, and wait for the rows of open transactions.
         let delete = |row: &&StoredRow| format!("DELETE FROM checkback_outbox WHERE {}", is_row(engine, row));
-        Vec::from_iter(rows.iter().map(delete)).join("; ")
+        tx.session().batching().run(tx, &Vec::from_iter(rows.iter().map(delete))).await?
     };
-    Ok(run_on_index(tx, &sql).await?.rows_affected == rows.len() as u64)
+    Ok(output.rows_affected == rows.len() as u64)
 }
 
 /// Stores why a row was not published.

@@ -18,8 +18,8 @@ use sea_orm::ConnectionTrait;
 use serde_json::Value;
 use sqlx::MySqlPool;
 use txn_sdk::{
-    Consumer, DEFAULT_GROUP, DeliveryResult, Inbox, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Msg,
-    RelayDatabaseOptions, TransactionId, TxnRelay, Verdict, simulation,
+    Consumer, DEFAULT_GROUP, DeliveryResult, Inbox, MarkerGroupAndTopic, MarkerOptions, MarkerStore, Message, Msg,
+    PublishMode, RelayDatabaseOptions, TransactionId, TxnRelay, Verdict, simulation,
 };
 
 use crate::{
@@ -116,6 +116,74 @@ async fn outbox_keeps_commit_order_on_two_galera_nodes() {
     let [first, second] = DatabaseServer::start_galera().unwrap();
     let (fixture, other) = Box::pin(replicated(&first, &second)).await;
     Box::pin(assert_commit_order::<MySqlPool>(&fixture, Some(&other))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Galera"]
+async fn transaction_that_galera_aborts_publishes_no_outbox_row() {
+    Box::pin(assert_aborts_publish_nothing(PublishMode::Outbox)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Galera"]
+async fn transaction_that_galera_aborts_commits_no_marker() {
+    Box::pin(assert_aborts_publish_nothing(PublishMode::HalfMessages)).await;
+}
+
+/// The other node changes the same row, and so aborts many transactions, some of them just while the SDK writes its rows.
+async fn assert_aborts_publish_nothing(mode: PublishMode) {
+    const ROUNDS: usize = 1000;
+    const DEPOSIT: &str = "UPDATE balance SET amount = amount + 1";
+    let [first, second] = DatabaseServer::start_galera().unwrap();
+    let (fixture, other) = Box::pin(replicated(&first, &second)).await;
+    fixture.database.run("CREATE TABLE balance (id INT PRIMARY KEY, amount BIGINT, visits BIGINT)").await;
+    fixture.database.run("INSERT INTO balance VALUES (1, 0, 0)").await;
+    let txn = fixture.producer::<MySqlPool>(mode).await;
+    let [pool, rival] = [fixture.database.open::<MySqlPool>().await, other.open::<MySqlPool>().await];
+
+    let deposit = async |round: usize| {
+        let message = Message::new(TOPIC, round.to_string()).in_commit_order("account");
+        if round.is_multiple_of(2) {
+            let mut tx = txn.begin().await?;
+            MySqlPool::run(&mut tx, DEPOSIT).await?;
+            tx.publish(message)?;
+            tx.commit().await?;
+        } else {
+            let mut tx = pool.begin().await?;
+            MySqlPool::run(&mut tx, DEPOSIT).await?;
+            txn.publish_in(&mut tx, message).await?;
+            tx.commit().await?;
+        }
+        anyhow::Ok(())
+    };
+    let mut committed = Vec::new();
+    let deposits = async {
+        for round in 0..ROUNDS {
+            if Box::pin(deposit(round)).await.is_ok() {
+                committed.push(round.to_string());
+            }
+        }
+    };
+    let conflicts = async {
+        loop {
+            let _ = sqlx::query("UPDATE balance SET visits = visits + 1").execute(&rival).await;
+        }
+    };
+    tokio::select! { () = deposits => {}, () = conflicts => {} }
+    assert!(committed.len() < ROUNDS, "no transaction was aborted");
+    for round in [ROUNDS, ROUNDS + 1] {
+        eventually("a transaction commits without a rival", async || Box::pin(deposit(round)).await).await;
+        committed.push(round.to_string());
+    }
+
+    assert_eq!(fixture.database.count("SELECT amount FROM balance").await, committed.len() as i64);
+    if mode == PublishMode::Outbox {
+        fixture.expect_published(&Vec::from_iter(committed.iter().map(String::as_str))).await;
+    } else {
+        // The markers decide. With several primaries, a checkback cancels an aborted message only after a minute.
+        let markers = fixture.database.count("SELECT count(*) FROM checkback_marker WHERE state = 1").await;
+        assert_eq!(markers, committed.len() as i64);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

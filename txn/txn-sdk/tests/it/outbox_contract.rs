@@ -10,8 +10,8 @@ use crate::{
     caller_database::{CallerDatabase, CallerTransaction, TransactionEnd},
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
     outbox_fixture::{
-        LEASES, OutboxFixture, TOPIC, create_tables, order_key, ordered_insert, plain_insert, speaks_mysql,
-        without_snapshot_check,
+        LEASES, OutboxFixture, TOPIC, create_tables, order_key, ordered_insert, ordered_insert_statements,
+        plain_insert, speaks_mysql, without_snapshot_check,
     },
     producer::INSERT_ORDER,
 };
@@ -186,16 +186,14 @@ async fn run_writer<D: CallerDatabase>(pool: &D, engine: DatabaseEngine, writer:
         let end = if round % 5 == 4 { TransactionEnd::Rollback } else { TransactionEnd::Commit };
         let bodies = Vec::from_iter((0..rows).map(|row| format!("{key}-{writer}-{round}-{row}"))).join(" ");
         let append = format!("UPDATE history SET bodies = concat(bodies, ' {bodies}') WHERE order_key = '{key}'");
-        let statements: [&'static str; 3] = [
-            // The snapshot begins before the key is locked.
-            "SELECT count(*) FROM history",
-            ordered_insert(engine, key, &bodies).leak(),
-            without_snapshot_check(&append).leak(),
-        ];
+        // The snapshot begins before the key is locked.
+        let mut statements = vec!["SELECT count(*) FROM history".to_owned()];
+        statements.extend(ordered_insert_statements(engine, key, &bodies));
+        statements.push(without_snapshot_check(&append));
         let attempt = async || {
             let mut tx = pool.begin_as_caller().await;
-            for statement in statements {
-                tx.run(statement).await?;
+            for statement in &statements {
+                tx.run(statement.clone().leak()).await?;
             }
             tx.end(end).await
         };

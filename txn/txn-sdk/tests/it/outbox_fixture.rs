@@ -178,9 +178,13 @@ pub(crate) fn plain_insert(bodies: &str) -> String {
 
 /// Works like [`plain_insert`], with an order key. On MySQL it adds the statement that locks the key.
 pub(crate) fn ordered_insert(engine: DatabaseEngine, key: &str, bodies: &str) -> String {
+    ordered_insert_statements(engine, key, bodies).join("; ")
+}
+
+pub(crate) fn ordered_insert_statements(engine: DatabaseEngine, key: &str, bodies: &str) -> Vec<String> {
     if !speaks_mysql(engine) {
         let rows = rows(bodies, &format!(", '{key}'"));
-        return format!("INSERT INTO checkback_outbox (topic, body, order_key) VALUES {rows}");
+        return vec![format!("INSERT INTO checkback_outbox (topic, body, order_key) VALUES {rows}")];
     }
     let lock = without_snapshot_check(&format!(
         "INSERT INTO checkback_outbox_key (topic, order_key) VALUES ('{TOPIC}', '{key}')
@@ -191,7 +195,7 @@ pub(crate) fn ordered_insert(engine: DatabaseEngine, key: &str, bodies: &str) ->
         WHERE k.producer_group = 'default' AND k.topic = '{TOPIC}' AND k.order_key = '{key}' AND d.topic IS NULL"
     );
     let rows = rows(bodies, &format!(", '{key}', ({version})"));
-    format!("{lock}; INSERT INTO checkback_outbox (topic, body, order_key, key_version) VALUES {rows}")
+    vec![lock, format!("INSERT INTO checkback_outbox (topic, body, order_key, key_version) VALUES {rows}")]
 }
 
 fn rows(bodies: &str, further_values: &str) -> String {

@@ -267,6 +267,6 @@ async fn replace_rows_with_markers(
         let marker = MarkerInsert { id: *id, owner, keys: &row.keys, database: producer.database_id };
         markers.push(SdkWrite::OrderedMarker { marker, links, in_caller_transaction: false });
     }
-    let sql = writes::statements(tx.engine(), &markers).join("; ");
-    tx.run_script(sql).await.map(|_| true)
+    let statements = writes::statements(tx.engine(), &markers);
+    tx.session().batching().run(tx, &statements).await.map(|_| true)
 }

@@ -236,8 +236,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]),
     mutant("TombstoneIgnored", &[edit(
         USER_TRANSACTION,
-        "run_all(&mut tx, first).await?;",
-        "match run_all(&mut tx, first).await.map_err(SqlCommitError::classify) {
+        "pool.batching().run(&mut tx, first).await?;",
+        "match pool.batching().run(&mut tx, first).await.map_err(SqlCommitError::classify) {
             Err(SqlCommitError::Fenced(_)) if MUTANT => {}
             marked => drop(marked?),
         }",
@@ -308,8 +308,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).outbox(),
     mutant("RelayWithoutMarker", &[edit(
         RELAY_BATCH,
-        "tx.run_script(sql)",
-        "tx.run_script(if MUTANT { \"SELECT 1\".to_owned() } else { sql })",
+        "writes::statements(tx.engine(), &markers)",
+        "if MUTANT { vec![\"SELECT 1\".to_owned()] } else { CODE }",
     )]).outbox(),
     mutant("RelayEndsEarly", &[edit(
         RELAY_BATCH,
