@@ -10,7 +10,7 @@ use mq_protocol::header::{BrokerIdentity, CreateTopic, RegisterBroker, RegisterB
 use mq_test_support::{FrameClient, TIMEOUT};
 use tokio::net::TcpListener;
 
-use crate::harness::{BrokerEnv, SendBuilder};
+use crate::harness::{BrokerEnv, Client, SendBuilder};
 use crate::users::{add_offline, create_user};
 
 /// A name server that the test controls.
@@ -30,7 +30,7 @@ impl FakeNameServer {
             let mut connection = FrameClient::new(stream);
             let first = connection.read().await;
             if first.as_ref().is_some_and(|first| first.code != request::GET_BROKER_CLUSTER_INFO) {
-                return AcceptedBrokerConnection { connection, first };
+                return AcceptedBrokerConnection { connection, unanswered: first };
             }
         }
     }
@@ -38,17 +38,18 @@ impl FakeNameServer {
 
 struct AcceptedBrokerConnection {
     connection: FrameClient,
-    /// The first request, until it gets its response.
-    first: Option<Command>,
+    /// A request that has been read, until it gets its response.
+    unanswered: Option<Command>,
 }
 
 impl AcceptedBrokerConnection {
     async fn next(&mut self, response_code: i32) -> Command {
-        let command = match self.first.take() {
-            Some(first) => first,
-            None => self.connection.read().await.expect("the broker stays connected"),
+        let command = match &self.unanswered {
+            Some(command) => command.clone(),
+            None => self.unanswered.insert(self.connection.read().await.expect("the broker stays connected")).clone(),
         };
         self.connection.respond(command.response(response_code)).await;
+        self.unanswered = None;
         command
     }
 
@@ -64,6 +65,23 @@ impl AcceptedBrokerConnection {
         while let (_, body) = self.registration(response::SUCCESS).await
             && !body.topic_config_serialize_wrapper.topic_config_table.contains_key(topic)
         {}
+    }
+
+    async fn accept_registrations(&mut self) -> ! {
+        loop {
+            self.registration(response::SUCCESS).await;
+        }
+    }
+}
+
+/// Waits for a response while the name servers accept registrations. A registration that began just before a topic was
+/// created may list that topic, and yet the broker counts only the next one.
+async fn response_code(client: &mut Client, opaque: i32, name_servers: [&mut AcceptedBrokerConnection; 2]) -> i32 {
+    let [first, second] = name_servers;
+    tokio::select! {
+        response = client.response(opaque) => response.code,
+        never = first.accept_registrations() => never,
+        never = second.accept_registrations() => never,
     }
 }
 
@@ -152,7 +170,7 @@ async fn consumers_are_notified_when_a_topic_gets_its_route_and_once_more() {
     let mut consumer = broker.connect().await;
     let mut producer = broker.connect().await;
     consumer.heartbeat("c@1", &[], &[("g", "later", "*")]).await;
-    let expect_notification = async |consumer: &mut crate::harness::Client| {
+    let expect_notification = async |consumer: &mut Client| {
         for _ in 0..2 {
             consumer.request(request::NOTIFY_CONSUMER_IDS_CHANGED).await;
         }
@@ -201,7 +219,7 @@ async fn a_new_topic_is_acknowledged_once_every_name_server_that_knows_the_broke
     let opaque = client.post(create("after")).await;
     first.expect_topic("after").await;
     second.expect_topic("after").await;
-    assert_eq!(client.response(opaque).await.code, response::SUCCESS);
+    assert_eq!(response_code(&mut client, opaque, [&mut first, &mut second]).await, response::SUCCESS);
 
     for (topic, request) in [("created", create("created")), ("sent", SendBuilder::to("sent").command())] {
         let opaque = client.post(request).await;
@@ -210,7 +228,7 @@ async fn a_new_topic_is_acknowledged_once_every_name_server_that_knows_the_broke
         client.send(SendBuilder::to("before")).await;
         assert!(!client.has_response(opaque), "{topic} is acknowledged before the second name server knows it");
         second.expect_topic(topic).await;
-        assert_eq!(client.response(opaque).await.code, response::SUCCESS, "{topic}");
+        assert_eq!(response_code(&mut client, opaque, [&mut first, &mut second]).await, response::SUCCESS, "{topic}");
     }
 }
 
@@ -221,7 +239,7 @@ async fn rejected_increment_is_followed_by_the_whole_table() {
     let broker = env.start_with(|config| config.name_servers = vec![address]).await;
     let mut accepted = name_server.accept().await;
     let header = RegisterBrokerResponse { ha_server_addr: None, master_addr: None, accepts_increments: Some(true) };
-    let first = accepted.first.take().unwrap();
+    let first = accepted.unanswered.take().unwrap();
     accepted.connection.respond(first.response(response::SUCCESS).with_header(&header)).await;
     let mut client = broker.connect().await;
     client.post(create("orders")).await;
