@@ -1,7 +1,6 @@
 //! How far a consumer group is behind the end of a topic. Any client can ask, without joining the group.
 
 use mq_protocol::body::MessageQueue;
-use mq_protocol::cluster::BrokerState;
 use mq_protocol::ids::QueueOffset;
 
 use crate::client::Client;
@@ -62,9 +61,11 @@ impl Client {
 
     /// A broker that is only down leaves the route, too. The other brokers know the difference.
     async fn is_on_removed_broker(&self, queue: &MessageQueue) -> bool {
-        Box::pin(self.0.refresh_cluster(&queue.topic.as_str().into())).await;
-        let view = self.0.cluster.view.load();
-        view.names.get(&queue.broker_name).is_some_and(|broker| broker.state == BrokerState::Removed)
+        let is_removed = || self.0.cluster.view.load().is_removed(&queue.broker_name);
+        if !is_removed() {
+            Box::pin(self.0.refresh_cluster(&queue.topic.as_str().into())).await;
+        }
+        is_removed()
     }
 
     /// Returns how many messages of a topic a group has not committed yet. Zero if the topic does not exist.

@@ -103,6 +103,12 @@ impl ClusterView {
         owner
     }
 
+    /// Returns true if broker `name` has been removed from the cluster. A broker that is down or unknown has not.
+    #[must_use]
+    pub fn is_removed(&self, name: &str) -> bool {
+        self.names.get(name).is_some_and(|record| record.state == BrokerState::Removed)
+    }
+
     /// Returns the records of the brokers that are not removed, sorted by name.
     pub fn members(&self) -> impl Iterator<Item = &BrokerRecord> {
         self.names.values().filter(|record| record.state != BrokerState::Removed)

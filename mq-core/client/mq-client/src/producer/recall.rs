@@ -1,7 +1,6 @@
 //! Recalls a delayed message before it is delivered.
 
 use mq_protocol::ByteString;
-use mq_protocol::cluster::BrokerState;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::{RecallMessage, RecallMessageResponse};
@@ -27,7 +26,7 @@ impl Producer {
         }
         let view = self.inner().cluster.view.load_full();
         // A drained broker takes recalls until it is removed.
-        let is_removed = view.names.get(&*decoded.broker_name).is_some_and(|it| it.state == BrokerState::Removed);
+        let is_removed = view.is_removed(&decoded.broker_name);
         let broker = if is_removed { view.resolve(&decoded.broker_name) } else { &*decoded.broker_name };
         let route = self.inner().routes.for_sending(&decoded.topic).await?;
         let no_broker = || RouteError::NoBroker { topic: decoded.topic.clone(), broker: decoded.broker_name.clone() };

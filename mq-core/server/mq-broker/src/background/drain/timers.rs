@@ -36,7 +36,7 @@ const RECALL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) async fn export(broker: &Arc<Broker>, successor: &str) -> Result<(), BrokerError> {
     let view = broker.metadata.cluster.view();
     // Only the direct successor knows which timers it has imported, so it stays the target until it is removed.
-    let is_gone = view.names.get(successor).is_some_and(|record| record.state == BrokerState::Removed);
+    let is_gone = view.is_removed(successor);
     let target = if is_gone { view.resolve(successor) } else { successor };
     while let Some((timers, progress)) = broker.run_blocking(select).await? {
         let mut unsent = VecDeque::from(timers);
