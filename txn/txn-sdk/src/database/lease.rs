@@ -156,10 +156,9 @@ impl ConnectionLease {
     }
 }
 
-/// Runs statements in one round trip. If the number of results differs, a cancelled call has left the driver out of sync with
-/// the server.
-pub(super) async fn run_all(tx: &mut dyn SqlExecutor, statements: &[String]) -> Result<SqlOutput, DatabaseError> {
-    let output = tx.run_script(statements.join("; ")).await?;
+/// Runs statements. If the number of results differs, a cancelled call has left the driver out of sync with the server.
+pub(super) async fn run_all(tx: &mut dyn OpenTransaction, statements: &[String]) -> Result<SqlOutput, DatabaseError> {
+    let output = tx.session().batching().run(tx, statements).await?;
     if output.statements != statements.len() {
         let text = format!("the database completed {} of {} statements", output.statements, statements.len());
         return Err(sqlx::Error::Protocol(text).into());

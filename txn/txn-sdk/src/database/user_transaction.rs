@@ -81,11 +81,11 @@ impl UserTransaction {
         let is_small = last.iter().map(String::len).sum::<usize>() <= MAX_SCRIPT_BYTES;
         if is_small && self.pool.batching() == StatementBatching::OneScript {
             let statements = [&guard, last, &select_primary].concat();
-            return run_all(&mut self.tx, &statements).await.map_err(SqlCommitError::classify);
+            return run_all(&mut *self.tx, &statements).await.map_err(SqlCommitError::classify);
         }
-        let mut output = run_all(&mut self.tx, &guard).await.map_err(SqlCommitError::classify)?;
+        let mut output = run_all(&mut *self.tx, &guard).await.map_err(SqlCommitError::classify)?;
         for statement in last.iter().chain(&select_primary) {
-            let result = run_all(&mut self.tx, std::slice::from_ref(statement)).await;
+            let result = run_all(&mut *self.tx, std::slice::from_ref(statement)).await;
             output = result.map_err(|error| match SqlCommitError::classify(error) {
                 SqlCommitError::Unknown(error) => SqlCommitError::Rejected(error),
                 error => error,
@@ -115,7 +115,7 @@ async fn begin_and_run(
     let mut tx = pool.begin_with(SqlTransactionPurpose::User, &[], permits).await?;
     reach("txn-begun");
     if !first.is_empty() {
-        pool.batching().run(&mut tx, first).await?;
+        run_all(&mut *tx, first).await?;
     }
     Ok(tx)
 }

@@ -236,8 +236,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]),
     mutant("TombstoneIgnored", &[edit(
         USER_TRANSACTION,
-        "pool.batching().run(&mut tx, first).await?;",
-        "match pool.batching().run(&mut tx, first).await.map_err(SqlCommitError::classify) {
+        "run_all(&mut *tx, first).await?;",
+        "match run_all(&mut *tx, first).await.map_err(SqlCommitError::classify) {
             Err(SqlCommitError::Fenced(_)) if MUTANT => {}
             marked => drop(marked?),
         }",
