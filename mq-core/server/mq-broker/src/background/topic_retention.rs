@@ -104,11 +104,12 @@ async fn log_end_below(broker: &Arc<Broker>, topic: String, ends: Vec<QueueOffse
 /// System topics have no retention of their own. Without a tier, neither has a topic without `reserve.time`.
 fn topics_by_retention(broker: &Broker) -> BTreeMap<Duration, Topics> {
     let topics = &broker.metadata.topics;
-    let default = broker.log.archive.is_some().then(|| broker.settings.live().archive_retention());
+    // A new replica gets its group's settings before the topics, so they are read after a topic is found.
+    let default = || broker.log.archive.is_some().then(|| broker.settings.live().archive_retention());
     let mut by_retention: BTreeMap<Duration, Vec<(String, u32)>> = BTreeMap::new();
     for name in broker.log.store.topics().iter().filter(|name| !topic::is_system(name)) {
-        if let Some(retention) = topics.reserve_time(name).or(default)
-            && let Some(config) = topics.get(name)
+        if let Some(config) = topics.get(name)
+            && let Some(retention) = topics.reserve_time(name).or_else(default)
         {
             let queues = config.read_queue_nums.max(config.write_queue_nums);
             by_retention.entry(retention).or_default().push((name.to_string(), queues));
@@ -159,8 +160,8 @@ fn next_expiry(
     expired: Option<&Vec<QueueOffset>>,
     expiring: Option<&Vec<QueueOffset>>,
 ) -> TopicExpiry {
-    // The archive knows coarser times than the store, and must not bring messages back. A changed retention may.
-    let kept = former.filter(|former| former.retention == retention);
+    // The archive knows coarser times than the store, and must not bring messages back. A longer retention may.
+    let kept = former.filter(|former| former.retention >= retention);
     TopicExpiry {
         retention,
         expired: highest(expired, kept.map(|kept| &kept.expired)),
@@ -221,11 +222,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expired_offsets_fall_only_when_the_retention_changes() {
+    fn expired_offsets_fall_only_when_the_retention_grows() {
         let former = next_expiry(None, Duration::from_secs(1), Some(&vec![QueueOffset(5); 2]), None);
-        for (seconds, found, expected) in
-            [(1, Some([4, 6]), [5, 6]), (1, None, [5, 5]), (2, Some([4, 6]), [4, 6]), (2, None, [0, 0])]
-        {
+        for (seconds, found, expected) in [
+            (0, None, [5, 5]),
+            (1, Some([4, 6]), [5, 6]),
+            (1, None, [5, 5]),
+            (2, Some([4, 6]), [4, 6]),
+            (2, None, [0, 0]),
+        ] {
             let found = found.map(|offsets| offsets.map(QueueOffset).to_vec());
             let next = next_expiry(Some(&former), Duration::from_secs(seconds), found.as_ref(), None);
             assert_eq!([0, 1].map(|queue| next.expired(QueueId(queue)).0), expected, "{seconds} s, {found:?}");

@@ -41,6 +41,9 @@ const ALL_OFFSETS: i32 = 3;
 pub(crate) enum ReplicatedTableName {
     /// It has signing keys. It comes first, so that a failure to apply another table cannot delay a revocation.
     Users,
+    /// The replicated settings that tools have changed, the retention, and the archive's history. It comes before the
+    /// topics, so that a new replica does not apply its own retention to them.
+    Settings,
     Topics,
     Groups,
     RequestModes,
@@ -50,8 +53,6 @@ pub(crate) enum ReplicatedTableName {
     Resets,
     /// The progress of delay levels and timers.
     Deliveries,
-    /// The replicated settings that tools have changed, the retention, and the archive's history.
-    Settings,
     /// The brokers' drain states, the placements of topics, and the progress of the catalog and of a drain.
     Cluster,
 }

@@ -136,12 +136,12 @@ impl ParentQueues for ParentReader<'_> {
         self.log.min_readable()
     }
 
-    fn start(&self, queue: QueueId) -> QueueOffset {
+    fn start(&self, queue: QueueId) -> Option<QueueOffset> {
         if self.log.archive.is_none() {
-            return self.log.store.queue_bounds(self.topic, queue).min;
+            return Some(self.log.store.queue_bounds(self.topic, queue).min);
         }
         // Until the archive is listed, it may have any message.
-        self.log.queue_bounds(self.topic, queue).map_or(QueueOffset::ZERO, |bounds| bounds.min)
+        self.log.queue_bounds(self.topic, queue).ok().map(|bounds| bounds.min)
     }
 
     fn head(&mut self, queue: QueueId, from: QueueOffset) -> Result<Poll<Option<QueueHead>>, ReadError> {

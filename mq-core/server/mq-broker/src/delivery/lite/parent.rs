@@ -79,8 +79,7 @@ impl LiteParent {
     ) -> Result<bool, ReadError> {
         let mut scan = self.scan.lock();
         let queues = config.read_queue_nums.max(config.write_queue_nums) as usize;
-        if scan.queues() != queues {
-            // An added queue may have old messages, which belong between those in the index.
+        if scan.is_stale(&reader, queues) {
             *scan = ParentScan::new(queues);
             *self.index.lock() = LiteIndex::new(self.directory.clone());
             self.names.write().clear();

@@ -19,6 +19,8 @@ const STEP_RECORDS: usize = 1024;
 pub(super) struct ParentScan {
     /// The first unread offset of each queue.
     next: Vec<QueueOffset>,
+    /// The highest start of each queue so far. The scan may have skipped the messages below it.
+    highest_starts: Vec<QueueOffset>,
     /// The start of the log and the sum of the queues' starts at the last step. They change when messages are removed.
     starts: Option<(LogOffset, u64)>,
     /// All messages below this have been returned.
@@ -30,7 +32,8 @@ pub(crate) trait ParentQueues {
     /// Returns a place in the log below which no message can be read.
     fn log_start(&self) -> LogOffset;
 
-    fn start(&self, queue: QueueId) -> QueueOffset;
+    /// `None`: it is not known yet.
+    fn start(&self, queue: QueueId) -> Option<QueueOffset>;
 
     /// Returns a queue's first message from an offset on.
     fn head(&mut self, queue: QueueId, from: QueueOffset) -> Result<Poll<Option<QueueHead>>, ReadError>;
@@ -77,18 +80,23 @@ pub(crate) struct QueueHead {
 
 impl ParentScan {
     pub(super) fn new(queues: usize) -> Self {
-        Self { next: vec![QueueOffset::ZERO; queues], starts: None, end: LogOffset::ZERO }
+        let zeros = vec![QueueOffset::ZERO; queues];
+        Self { next: zeros.clone(), highest_starts: zeros, starts: None, end: LogOffset::ZERO }
     }
 
-    pub(super) fn queues(&self) -> usize {
-        self.next.len()
+    /// Returns true if the parent may have messages that belong between those which the scan has returned. An added
+    /// queue may have old ones, and a longer retention brings expired ones back.
+    pub(super) fn is_stale(&self, parent: &impl ParentQueues, queues: usize) -> bool {
+        let has_fallen = |(queue, highest)| parent.start(QueueId(queue)).is_some_and(|start| start < highest);
+        self.next.len() != queues || (0..).zip(self.highest_starts.iter().copied()).any(has_fallen)
     }
 
     /// Reads the next messages that lie below `visible`. After an error, the next step reads them again.
     pub(super) fn step(&mut self, parent: &mut impl ParentQueues, visible: LogOffset) -> Result<ScanStep, ReadError> {
         let queues = (0..self.next.len() as u32).map(QueueId);
         let log_start = parent.log_start();
-        let firsts: Vec<QueueOffset> = queues.map(|queue| parent.start(queue)).collect();
+        let firsts: Vec<QueueOffset> = queues.map(|queue| parent.start(queue).unwrap_or_default()).collect();
+        self.highest_starts.iter_mut().zip(&firsts).for_each(|(highest, first)| *highest = *first.max(highest));
         let starts = (log_start, firsts.iter().map(|first| first.0).sum::<u64>());
         // New messages do not wait for a floor that is pending.
         let mut floor = None;

@@ -3,9 +3,9 @@
 use futures_util::TryStreamExt;
 use mq_broker::LiteStart;
 use mq_broker::tier::object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
-use mq_protocol::body::LiteGroupInfo;
+use mq_protocol::body::{LiteGroupInfo, ParentTopicInfo};
 use mq_protocol::codes::request;
-use mq_protocol::header::{GetLiteGroupInfo, ResetOffset};
+use mq_protocol::header::{GetLiteGroupInfo, ResetOffset, TopicName};
 use mq_store::Clock;
 use mq_store::backend::CrashBackend;
 
@@ -103,6 +103,33 @@ async fn unread_archived_lite_messages_count_as_expiring() {
         tier.env.clock.advance(HOUR * hours);
     }
     eventually("two messages expire soon", async || metric(&broker, "checkback_expiring_messages") == 2).await;
+}
+
+#[tokio::test]
+async fn longer_retention_brings_expired_lite_messages_back() {
+    let tier = TierEnv::new();
+    let broker = tier.start_with("tieredStoreFileReservedTime=100\ncleanResourceInterval=10\n").await;
+    let client = LiteClient::set_up(&broker.node, &[]).await;
+    let set_hours = async |hours: u32| {
+        let attributes = [("message.type", "LITE".to_owned()), ("reserve.time", hours.to_string())];
+        let attributes = attributes.map(|(key, value)| (key.to_owned(), value)).into();
+        let topic = TopicConfig { attributes, ..TopicConfig::new(PARENT, 4, perm::READ_WRITE) };
+        client.service.put_topics(&client.connection, vec![topic]).await.unwrap();
+    };
+    client.send("a1 a2").await;
+    tier.env.clock.advance(2 * HOUR);
+    client.send("b1").await;
+    let lite_topics = async || {
+        let request = Command::request_with(request::GET_PARENT_TOPIC_INFO, &TopicName { topic: PARENT.into() });
+        read::<ParentTopicInfo>(&mut broker.connect().await, request).await.lite_topic_count
+    };
+    eventually("both are indexed", async || lite_topics().await == 2).await;
+    set_hours(1).await;
+    eventually("the older one ends", async || lite_topics().await == 1).await;
+    set_hours(100).await;
+    eventually("it is back", async || lite_topics().await == 2).await;
+    client.subscribe(ADD, &["a"]).await.unwrap();
+    assert_eq!(bodies(&client.wait().await), ["a1", "a2"]);
 }
 
 #[tokio::test]
