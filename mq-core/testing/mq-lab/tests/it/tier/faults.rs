@@ -177,8 +177,8 @@ fn second_broker_on_a_prefix_reports_a_conflict_instead_of_uploading() {
     let mut first = ArchivingBroker::start(&s3.configuration());
     send_numbered(first.process.broker, 0..MESSAGES, 1);
     first.remove_local_messages();
-    // Only the second broker can change the bucket from here on.
     assert!(first.process.stop().unwrap().success());
+    let stopped_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
     let objects = s3.objects().unwrap();
 
     let mut second = ArchivingBroker::start(&s3.configuration());
@@ -188,7 +188,11 @@ fn second_broker_on_a_prefix_reports_a_conflict_instead_of_uploading() {
     assert_eq!(conflict.local_start, LogOffset(0));
     assert_names(&conflict.error.unwrap(), &["broker-a/", "mq tier fork"]);
     second.process.stop().unwrap();
-    assert_eq!(s3.objects().unwrap(), objects);
+    // The server may still store a PUT of the first broker that has timed out. A name ends with its newest record's time.
+    let is_of_first = |key: &str| key.rsplit('-').next().unwrap().parse().is_ok_and(|ms: u128| ms <= stopped_ms);
+    let mut found = s3.objects().unwrap();
+    found.retain(|object| objects.contains(object) || !is_of_first(&object.key));
+    assert_eq!(found, objects);
 
     first.process.start().unwrap();
     first.wait_until_uploaded();
