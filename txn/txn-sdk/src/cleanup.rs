@@ -15,7 +15,7 @@ use crate::decision::{self, MarkerState};
 use crate::id::TransactionId;
 use crate::metrics::CleanupLag;
 use crate::tables::expiry::{ExpiringRows, STEP_ROWS};
-use crate::tables::{marker, order, outbox};
+use crate::tables::{GroupId, marker};
 
 /// The pause between two clean-ups. Jitter adds up to the same again, and spreads the instances that share a database.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
@@ -97,17 +97,17 @@ impl RowCleaner {
         // Raise the horizon before the first row is deleted, because checkbacks must know that a missing row proves nothing.
         marker::raise_horizon(&mut pool.writer(), group, horizon).await?;
         let mut due = vec![
-            DueRows { rows: marker::expiring(group, MarkerState::COMMITTED), span: start..horizon },
-            DueRows { rows: order::expiring(group), span: start..horizon },
+            DueRows { rows: ExpiringRows::Markers(GroupId::of(group), MarkerState::COMMITTED), span: start..horizon },
+            DueRows { rows: ExpiringRows::OrderKeys(GroupId::of(group)), span: start..horizon },
         ];
         if pool.engine() == Engine::MySql {
-            due.push(DueRows { rows: outbox::expiring_keys(group), span: start..horizon });
+            due.push(DueRows { rows: ExpiringRows::OutboxKeys(group.clone()), span: start..horizon });
         }
         let mut deleted = delete_in_steps(pool, due, &self.lag).await?;
         if is_full
             && let Some(end) = marker::find_tombstone(&mut pool.reader(), group, horizon, self.tombstones).await?
         {
-            let rows = marker::expiring(group, MarkerState::TOMBSTONE);
+            let rows = ExpiringRows::Markers(GroupId::of(group), MarkerState::TOMBSTONE);
             deleted += delete_in_steps(pool, vec![DueRows { rows, span: start..end }], &self.lag).await?;
         }
         Ok(deleted)

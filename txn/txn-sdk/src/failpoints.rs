@@ -3,10 +3,10 @@
 //! A service can add a point of its own, for example `txn_sdk::failpoints::reach("after-the-charge")`. The crash test then aborts
 //! the service there, too.
 
+pub(crate) use mq_process::failpoints::is_crash_test;
 pub use mq_process::failpoints::reach;
 #[cfg(feature = "failpoints")]
-use mq_process::failpoints::{abort, visit};
-pub(crate) use mq_process::failpoints::{is_armed, is_crash_test};
+use mq_process::failpoints::{abort, is_armed, visit};
 
 /// Whether this program was built with crash points.
 pub const ARE_BUILT: bool = cfg!(feature = "failpoints");

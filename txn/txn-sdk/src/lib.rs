@@ -62,7 +62,7 @@
 //!   messages are published if the rows are committed.
 //! * Exactly once is the *effect in that database*. An e-mail or an HTTP call from inside a handler happens at least once.
 //! * This holds if the service, the consumer or the broker dies at any point.
-//! * It does not hold if a statement of yours ends a [`Transaction`] ([`DatabaseError::TransactionEnded`]), or if you
+//! * It does not hold if a statement of yours ends a [`Transaction`], or if you
 //!   continue after a deadlock on MySQL or MariaDB.
 //! * Call [`TxnProducer::shutdown`] before the process exits. Otherwise the last messages wait for a checkback.
 //! * The broker keeps messages and dead letters for `fileReservedTime`, 72 hours by default. What is not consumed by then is
@@ -95,7 +95,7 @@
 //! SQLite in a file (the feature `sqlite`, which is on by default), MySQL or MariaDB with InnoDB (`mysql`), and
 //! PostgreSQL (`postgres`), through a pool of sqlx 0.9, or with the feature `sea-orm` through sea-orm 2. Transactions
 //! and handlers take their connections from your pool. The SDK opens at most four more, for checkbacks and clean-ups. It
-//! replaces connections when they fall silent or the server becomes read-only. It
+//! replaces connections after a timeout, and when the server becomes read-only. It
 //! rejects a database whose commits would not survive a power cut. `docs/how-to/rust/` has recipes, and
 //! `docs/reference/guarantees.md` has the limits.
 //!

@@ -101,6 +101,16 @@ async fn copy_that_was_never_reached_loses_no_message() {
     expect_published(&cluster, &["open"]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relay_of_a_copy_warns_when_it_rolls_back_a_message_of_the_original() {
+    let cluster = checking_cluster().await;
+    let original = ServiceDatabase::new().await;
+    let copy = original.copy().await;
+    commit_without_verdict(&cluster, &original, "paid").await;
+    let relay = Relay::spawn(&cluster.name_servers(), &["--database", &copy.url, "--group", GROUP]);
+    relay.wait_for_log("check that no copy of the database uses this producer group").await;
+}
+
 #[tokio::test]
 async fn wrong_file_is_rejected_without_its_password() {
     let file = tempfile::NamedTempFile::new().unwrap();

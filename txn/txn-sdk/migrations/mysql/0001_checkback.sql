@@ -18,13 +18,15 @@ CREATE TABLE IF NOT EXISTS checkback_cleaned (
 ) ENGINE=InnoDB;
 
 -- One row for each order key: its last message and its queue. The time is in hours, so that few updates change the index.
+-- pending_tx_id is the last message if its marker exists: a cancelled call may have stopped right after that insert.
 CREATE TABLE IF NOT EXISTS checkback_order (
-    group_id     INTEGER         NOT NULL,
-    updated_hour INTEGER         NOT NULL,
-    topic        VARBINARY(255)  NOT NULL,
-    order_key    VARBINARY(128)  NOT NULL,
-    last_tx_id   VARBINARY(16)   NOT NULL DEFAULT '',
-    home         VARBINARY(1024) NOT NULL DEFAULT '',
+    group_id      INTEGER         NOT NULL,
+    updated_hour  INTEGER         NOT NULL,
+    topic         VARBINARY(255)  NOT NULL,
+    order_key     VARBINARY(128)  NOT NULL,
+    last_tx_id    VARBINARY(16)   NOT NULL DEFAULT '',
+    pending_tx_id VARBINARY(16),
+    home          VARBINARY(1024) NOT NULL DEFAULT '',
     PRIMARY KEY (group_id, topic, order_key),
     INDEX checkback_order_age (updated_hour, group_id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC;

@@ -121,15 +121,6 @@ CREATE TABLE IF NOT EXISTS checkback_database (
     id  BYTEA  NOT NULL
 );
 
--- Inserts a marker. It fails if the commit would not be durable, or if $6 is the id of another database.
-CREATE OR REPLACE PROCEDURE checkback_mark(INTEGER, INTEGER, BYTEA, TEXT, BYTEA, BYTEA) LANGUAGE plpgsql AS 'BEGIN
-    INSERT INTO checkback_marker (group_id, state, tx_id, topic, message_keys) VALUES (
-        (SELECT $1 FROM checkback_database WHERE id = $6),
-        CASE WHEN current_setting(''fsync'') = ''on'' AND set_config(''synchronous_commit'',
-            CASE current_setting(''synchronous_commit'') WHEN ''remote_apply'' THEN ''remote_apply'' ELSE ''on'' END, true) <> ''off''
-        THEN $2 END,
-        $3, $4, $5); END';
-
 -- One row: the number of the last of these files that has run.
 CREATE TABLE IF NOT EXISTS checkback_schema (
     one     BIGINT NOT NULL PRIMARY KEY CHECK (one = 1),

@@ -90,7 +90,7 @@ impl InboxShard {
                 return Err(InboxError::NotWritten);
             }
         }
-        Ok(Box::pin(work.commit(&[], "inbox-commit-sent")).await.map_err(DatabaseError::from)?)
+        Ok(Box::pin(work.commit("inbox-commit-sent")).await.map_err(DatabaseError::from)?)
     }
 }
 

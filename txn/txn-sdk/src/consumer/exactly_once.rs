@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mq_client::{PushConsumerBuilder, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::mode::{DeliveryBackend, DeliveryError};
@@ -153,15 +154,13 @@ impl InboxShard {
         reach("inbox-after-row");
         let session = work.tx.session().clone();
         let mut effect = Transaction::for_handler(work, self.producer.clone());
-        let handled = tokio::select! {
-            biased;
-            handled = (handler.0)(&mut effect, messages) => handled,
-            () = session.lost_in_handler() => Err(HandlerError::Failed(DatabaseError::ConnectionLost.into())),
-        };
-        if let Err(error) = handled {
+        let handled = timeout(self.handler_timeout, (handler.0)(&mut effect, messages)).await;
+        if let Err(error) = handled.unwrap_or(Err(HandlerError::Timeout(self.handler_timeout))) {
             // The handler's error may come from another connection, so the rollback has to show whether the connection is alive.
-            let rollback = tokio::time::timeout(ROLLBACK_TIMEOUT, Box::pin(effect.try_rollback())).await;
-            let lost_connection = session.is_discarded() || matches!(rollback, Ok(Err(cause)) if cause.is_outage());
+            let lost_connection = match timeout(ROLLBACK_TIMEOUT, Box::pin(effect.try_rollback())).await {
+                Ok(rollback) => session.is_discarded() || rollback.is_err_and(|cause| cause.is_outage()),
+                Err(_) => true,
+            };
             return Err(DeliveryError::Handler { error, lost_connection });
         }
         reach("inbox-after-effect");

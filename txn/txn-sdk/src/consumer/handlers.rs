@@ -67,6 +67,8 @@ pub enum HandlerError {
     Body(#[from] serde_json::Error),
     #[error("the handler failed: {}", with_causes(.0))]
     Failed(anyhow::Error),
+    #[error("the handler took longer than {0:?}: see Inbox::handler_timeout")]
+    Timeout(std::time::Duration),
 }
 
 /// Prints each cause once. The errors of sqlx and sea-orm have their source in their own text.

@@ -15,7 +15,7 @@ use crate::clock;
 use crate::database::{DatabaseError, SdkPool, SqlTransaction};
 use crate::metrics::CleanupLag;
 use crate::tables::GroupId;
-use crate::tables::expiry::STEP_ROWS;
+use crate::tables::expiry::{ExpiringRows, STEP_ROWS};
 use crate::tables::inbox::{self, SubscriptionId};
 
 pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -125,7 +125,7 @@ impl InboxCleaner {
         let Some(youngest) = last_rows.iter().map(|row| row.born.min(row.created)).max() else { return Ok(None) };
         let horizon = UnixMillis(youngest.0 + 1);
         inbox::raise_horizon(&mut self.pool.writer(), subscription, horizon).await?;
-        Ok(Some(DueRows { rows: inbox::expiring(subscription, horizon), span: UnixMillis(0)..cutoff }))
+        Ok(Some(DueRows { rows: ExpiringRows::Inbox { subscription, horizon }, span: UnixMillis(0)..cutoff }))
     }
 
     /// Returns the time before which rows are too old: half the retention before the newest row that is itself half the

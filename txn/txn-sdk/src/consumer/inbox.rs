@@ -17,8 +17,8 @@ use crate::producer::TxnProducer;
 use crate::schema;
 use crate::tables::{GroupId, inbox};
 
-/// How long the clean-up waits for a lock.
-const CLEANUP_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The cap of [`Inbox::handler_timeout`].
+const LONGEST_HANDLER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// How long [`InboxReader::lookup`] waits for a lock.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -152,6 +152,18 @@ impl<D: Database> Inbox<D> {
         self
     }
 
+    /// Sets how long one call of a handler may take. The default is a minute, and more than a day counts as a day. A handler that
+    /// exceeds it is dropped, its transaction is rolled back, and its message is [retried](crate::Consumer::max_retries).
+    ///
+    /// A server also ends the transaction if it has been idle for ten seconds more, for example because this host has vanished.
+    #[must_use]
+    pub fn handler_timeout(mut self, timeout: Duration) -> Self {
+        for shard in &mut self.shards {
+            shard.handler_timeout = timeout.min(LONGEST_HANDLER_TIMEOUT);
+        }
+        self
+    }
+
     /// Sets what makes two deliveries the same message. By default this is the unique id and the content. With a [business
     /// key](DedupeKey::Business) only the first message of each key has an effect. The others are counted
     /// (`inbox_key_taken_total`), logged and shown by `mq explain`.
@@ -260,7 +272,7 @@ impl<D: Database> Inbox<D> {
             delete_delay: self.delete_delay,
             lag: counters.add_cleaner(),
         };
-        Ok(self.pools(CLEANUP_LOCK_TIMEOUT)?.into_iter().map(cleaner).collect())
+        Ok(self.pools(SdkPool::DEFAULT_LOCK_TIMEOUT)?.into_iter().map(cleaner).collect())
     }
 }
 

@@ -114,7 +114,7 @@ impl ConsumerBuilder {
 /// | [`at_least_once`](ConsumerBuilder::at_least_once) | `async \|message\|` | The handler runs at least once |
 ///
 /// A handler is an async function or closure that returns a [`HandlerResult`]. As in axum, it must be `Send` and `'static`, and each
-/// call gets a clone of it. A slow handler is not cancelled. With [`Inbox::for_producer`], it may [publish](crate::Transaction::publish).
+/// call gets a clone of it. With an inbox, it has a [timeout](Inbox::handler_timeout). With [`Inbox::for_producer`], it may [publish](crate::Transaction::publish).
 ///
 #[doc = concat!("```no_run\n", include_str!("../../examples/service.rs"), "```")]
 #[must_use = "it consumes when it runs"]

@@ -1,11 +1,15 @@
 //! One database of an inbox, and the choice among several. Each shard has its own inbox rows and horizons.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use mq_client::ReceivedMessage;
 
 use crate::database::{Database, DatabaseError, SdkPool, UserTransaction};
 use crate::producer::{ProducerState, TxnProducer};
+
+const DEFAULT_HANDLER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The server waits this much longer than a handler may run, so that a slow handler ends with its own error.
+const SERVER_TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub(super) struct InboxShard {
@@ -13,15 +17,20 @@ pub(super) struct InboxShard {
     pub(super) pool: Option<SdkPool>,
     /// The producer that sends what handlers publish. It lives as long as the consumer.
     pub(super) producer: Option<Arc<ProducerState>>,
+    pub(super) handler_timeout: Duration,
 }
 
 impl InboxShard {
     pub(super) fn new(database: &impl Database) -> Self {
-        Self { pool: SdkPool::new(database).ok(), producer: None }
+        Self { pool: SdkPool::new(database).ok(), producer: None, handler_timeout: DEFAULT_HANDLER_TIMEOUT }
     }
 
     pub(super) fn for_producer(producer: &TxnProducer<impl Database>) -> Self {
-        Self { pool: Some(producer.pool().clone()), producer: Some(producer.shared().clone()) }
+        Self {
+            pool: Some(producer.pool().clone()),
+            producer: Some(producer.shared().clone()),
+            handler_timeout: DEFAULT_HANDLER_TIMEOUT,
+        }
     }
 
     pub(super) fn pool(&self) -> Result<&SdkPool, DatabaseError> {
@@ -29,7 +38,7 @@ impl InboxShard {
     }
 
     pub(super) async fn begin(&self) -> Result<UserTransaction, DatabaseError> {
-        UserTransaction::begin_for_handler(self.pool()?).await
+        UserTransaction::begin_for_handler(self.pool()?, self.handler_timeout + SERVER_TIMEOUT_MARGIN).await
     }
 }
 

@@ -1,13 +1,14 @@
 //! One type for the pools, connections and rows of all drivers of sqlx, so that the layers above are compiled once.
 
-use std::{any::Any, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use futures_util::{TryFutureExt, TryStreamExt, future::BoxFuture};
-use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Either, Executor, Pool, Row, SqlSafeStr, pool::PoolConnection};
+use sqlx::{AssertSqlSafe, Connection, Either, Executor, Pool, Row, SqlSafeStr, pool::PoolConnection};
 use sqlx_core::transaction::TransactionManager;
 
 use super::{
-    Database, DatabaseAdapter, DatabaseError, Engine, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, query::SqlValue,
+    Database, DatabaseAdapter, DatabaseError, Engine, Query, SqlExecutor, SqlFuture, SqlOutput,
+    query::{SqlRequest, SqlValue},
 };
 
 /// Defines an enum with a variant `$generic<Driver>` for each enabled driver.
@@ -45,13 +46,6 @@ driver_enum!(#[derive(Clone)] pub DriverPool, Pool);
 driver_enum!(pub(super) DriverConnection, PoolConnection);
 driver_enum!(pub(crate) DriverRow, RowOf);
 
-/// The options of the user's pool.
-pub(super) struct PoolLimits {
-    pub(super) connections: usize,
-    pub(super) acquire_timeout: Duration,
-    pub(super) max_lifetime: Duration,
-}
-
 impl DriverPool {
     pub(super) fn engine(&self) -> Engine {
         match self {
@@ -69,12 +63,21 @@ impl DriverPool {
         with_driver!(self, Self(pool) => std::ptr::from_ref(pool.options()).addr())
     }
 
-    pub(super) fn limits(&self) -> PoolLimits {
-        with_driver!(self, Self(pool) => PoolLimits {
-            connections: pool.options().get_max_connections() as usize,
-            acquire_timeout: pool.options().get_acquire_timeout(),
-            max_lifetime: pool.options().get_max_lifetime().unwrap_or(Duration::MAX),
-        })
+    pub(super) fn max_connections(&self) -> usize {
+        with_driver!(self, Self(pool) => pool.options().get_max_connections() as usize)
+    }
+
+    pub(super) fn acquire_timeout(&self) -> Duration {
+        with_driver!(self, Self(pool) => pool.options().get_acquire_timeout())
+    }
+
+    /// Returns another pointer after each `Pool::set_connect_options`.
+    pub(super) fn connect_options(&self) -> Arc<dyn Any + Send + Sync> {
+        with_driver!(self, Self(pool) => pool.connect_options())
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        with_driver!(self, Self(pool) => pool.size() as usize) >= self.max_connections()
     }
 
     pub(super) fn has_idle(&self) -> bool {
@@ -91,44 +94,38 @@ impl DriverPool {
         });
     }
 
-    /// Opens a connection outside of the pool, with the pool's present options, its retries and its `after_connect`.
-    pub(super) fn connect(&self) -> BoxFuture<'_, sqlx::Result<DriverConnection>> {
+    /// Returns a second pool with the same options. Of the hooks, it keeps only `after_connect`. It does not ping a connection
+    /// before its use, because that has no timeout.
+    pub(super) fn second_pool(&self, connections: u32) -> Self {
         with_driver!(self, Self(pool) => {
-            let single = pool.options().clone().min_connections(0).max_connections(1).idle_timeout(None).max_lifetime(None);
-            Box::pin(single.connect_lazy_with((*pool.connect_options()).clone()).acquire().ok_into())
+            let options = pool.options().clone().min_connections(0).max_connections(connections).idle_timeout(None);
+            let options = options.test_before_acquire(false).before_acquire(|_, _| Box::pin(async { Ok(true) }));
+            let options = options.after_release(|_, _| Box::pin(async { Ok(true) }));
+            options.connect_lazy_with((*pool.connect_options()).clone()).into()
         })
-    }
-
-    /// Opens a connection for looking up other sessions, without retries. It skips the pool's `after_connect`, because
-    /// a SET ROLE in that hook could hide those sessions.
-    pub(super) fn connect_once(&self) -> BoxFuture<'_, sqlx::Result<Box<dyn SqlxConnection>>> {
-        with_driver!(self, Self(pool) => Box::pin(async move {
-            Ok(Box::new(pool.connect_options().connect().await?) as Box<dyn SqlxConnection>)
-        }))
     }
 }
 
 /// A connection of any driver. The driver counts its transactions and savepoints, so the user's nested ones become savepoints.
 pub(super) trait SqlxConnection: Any + Send {
-    fn send<'c>(&'c mut self, request: SqlRequest<'c>) -> BoxFuture<'c, sqlx::Result<SqlOutput>>;
+    fn send<'c>(&'c mut self, requests: Vec<SqlRequest<'c>>) -> BoxFuture<'c, sqlx::Result<SqlOutput>>;
     fn depth(&self) -> usize;
     /// Begins a transaction with a script, or a savepoint without one.
-    fn begin_level(&mut self, script: Option<String>) -> BoxFuture<'_, sqlx::Result<()>>;
+    fn begin_level(&mut self, script: Option<&'static str>) -> BoxFuture<'_, sqlx::Result<()>>;
     fn commit_level(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
     fn rollback_level(&mut self) -> BoxFuture<'_, sqlx::Result<()>>;
     /// Queues a rollback of the innermost level. The driver runs it before the next statement.
     fn queue_rollback(&mut self);
-    fn disconnect(self: Box<Self>) -> BoxFuture<'static, sqlx::Result<()>>;
 
     /// Waits until a queued rollback has run. It sends no ping, because on MySQL the next statement would read the response to
     /// a cancelled ping as its own.
     fn finish_queued(&mut self) -> BoxFuture<'_, sqlx::Result<()>> {
-        Box::pin(self.send(SqlRequest::Script("SELECT 1".to_owned())).map_ok(drop))
+        Box::pin(self.send(vec![SqlRequest { sql: "SELECT 1".to_owned(), values: None }]).map_ok(drop))
     }
 }
 
 macro_rules! sqlx_driver {
-    ($driver:ident, $connection:ident) => {
+    ($driver:ident, $connection:ident $(, $array:ident)*) => {
         impl Database for Pool<sqlx::$driver> {
             type Connection = sqlx::$connection;
             type Handle<'t> = &'t mut sqlx::$connection;
@@ -136,7 +133,7 @@ macro_rules! sqlx_driver {
 
         impl DatabaseAdapter for Pool<sqlx::$driver> {
             fn driver_pool(&self) -> Option<DriverPool> {
-                Some(DriverPool::$driver(self.clone()))
+                Some(self.clone().into())
             }
         }
 
@@ -145,12 +142,18 @@ macro_rules! sqlx_driver {
                 Engine::$driver
             }
 
-            fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
-                Box::pin(self.send(request).err_into())
+            fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
+                Box::pin(self.send(query.requests(Engine::$driver)).err_into())
             }
 
             fn has_begun(&self) -> bool {
                 self.is_in_transaction()
+            }
+        }
+
+        impl From<Pool<sqlx::$driver>> for DriverPool {
+            fn from(pool: Pool<sqlx::$driver>) -> Self {
+                Self::$driver(pool)
             }
         }
 
@@ -161,27 +164,30 @@ macro_rules! sqlx_driver {
         }
 
         impl SqlxConnection for sqlx::$connection {
-            fn send<'c>(&'c mut self, request: SqlRequest<'c>) -> BoxFuture<'c, sqlx::Result<SqlOutput>> {
-                let mut results = match request {
-                    SqlRequest::Script(sql) => self.fetch_many(sqlx::raw_sql(AssertSqlSafe(sql))),
-                    SqlRequest::Statement(sql, values) => {
-                        let query = sqlx::query::<sqlx::$driver>(AssertSqlSafe(sql));
-                        self.fetch_many(values.iter().fold(query, |query, value| match *value {
-                            SqlValue::Bytes(bytes) => query.bind(bytes),
-                            SqlValue::Text(text) => query.bind(text),
-                            SqlValue::Number(number) => query.bind(number),
-                        }))
-                    }
-                };
+            fn send<'c>(&'c mut self, requests: Vec<SqlRequest<'c>>) -> BoxFuture<'c, sqlx::Result<SqlOutput>> {
                 Box::pin(async move {
                     let mut output = SqlOutput::default();
-                    while let Some(result) = results.try_next().await? {
-                        match result {
-                            Either::Left(completed) => {
-                                output.statements += 1;
-                                output.rows_affected += completed.rows_affected();
+                    for SqlRequest { sql, values } in requests {
+                        let sql = AssertSqlSafe(sql);
+                        let mut results = match values {
+                            None => self.fetch_many(sqlx::raw_sql(sql)),
+                            Some(values) => self.fetch_many(values.into_iter().fold(
+                                sqlx::query::<sqlx::$driver>(sql),
+                                |query, value| match value {
+                                    SqlValue::Bytes(bytes) => query.bind(bytes),
+                                    SqlValue::Text(text) => query.bind(text),
+                                    SqlValue::Number(number) => query.bind(number),
+                                    $(SqlValue::$array(items) => query.bind(items),)*
+                                    #[allow(unreachable_patterns, reason = "PostgreSQL takes all values")]
+                                    _ => unreachable!("only PostgreSQL gets arrays"),
+                                },
+                            )),
+                        };
+                        while let Some(result) = results.try_next().await? {
+                            match result {
+                                Either::Left(completed) => output.rows_affected += completed.rows_affected(),
+                                Either::Right(row) => output.rows.push(SqlRow::Sqlx(DriverRow::$driver(row))),
                             }
-                            Either::Right(row) => output.rows.push(SqlRow::Sqlx(DriverRow::$driver(row))),
                         }
                     }
                     Ok(output)
@@ -192,8 +198,8 @@ macro_rules! sqlx_driver {
                 <sqlx::$driver as sqlx::Database>::TransactionManager::get_transaction_depth(self)
             }
 
-            fn begin_level(&mut self, script: Option<String>) -> BoxFuture<'_, sqlx::Result<()>> {
-                let script = script.map(|sql| AssertSqlSafe(sql).into_sql_str());
+            fn begin_level(&mut self, script: Option<&'static str>) -> BoxFuture<'_, sqlx::Result<()>> {
+                let script = script.map(SqlSafeStr::into_sql_str);
                 Box::pin(<sqlx::$driver as sqlx::Database>::TransactionManager::begin(self, script))
             }
 
@@ -208,10 +214,6 @@ macro_rules! sqlx_driver {
             fn queue_rollback(&mut self) {
                 <sqlx::$driver as sqlx::Database>::TransactionManager::start_rollback(self);
             }
-
-            fn disconnect(self: Box<Self>) -> BoxFuture<'static, sqlx::Result<()>> {
-                Box::pin(self.close())
-            }
         }
     };
 }
@@ -221,16 +223,11 @@ sqlx_driver!(Sqlite, SqliteConnection);
 #[cfg(feature = "mysql")]
 sqlx_driver!(MySql, MySqlConnection);
 #[cfg(feature = "postgres")]
-sqlx_driver!(Postgres, PgConnection);
+sqlx_driver!(Postgres, PgConnection, BytesList, TextList, NumberList);
 
 impl DriverConnection {
     pub(super) fn as_dyn(&mut self) -> &mut dyn SqlxConnection {
         with_driver!(self, Self(connection) => &mut **connection)
-    }
-
-    /// Closes the connection in the background, so that the server does not log it as aborted.
-    pub(super) fn close(mut self) {
-        with_driver!(&mut self, Self(connection) => connection.close_on_drop());
     }
 
     /// Closes the connection, and returns when its socket is closed.
@@ -251,27 +248,18 @@ pub(crate) enum SqlRow {
 }
 
 impl SqlRow {
-    /// Reads a column of bytes as text. NULL is empty.
+    /// Reads a column of text or bytes. NULL is empty.
     pub(crate) fn lossy_text(&self, column: &str) -> Result<String, DatabaseError> {
         Ok(String::from_utf8_lossy(&self.optional_bytes(column)?.unwrap_or_default()).into_owned())
-    }
-
-    /// Reads a number of MySQL, whose servers disagree on whether it is signed.
-    pub(super) fn session_id(&self, column: &str) -> Option<i64> {
-        match self {
-            Self::Sqlx(row) => with_driver!(row, DriverRow(row) => row.try_get_unchecked(column).ok()),
-            #[cfg(feature = "sea-orm")]
-            Self::SeaOrm(_) => None,
-        }
     }
 }
 
 macro_rules! column_readers {
-    ($($name:ident: $value:ty),+) => {
+    ($get:ident => $($name:ident: $value:ty),+) => {
         impl SqlRow {
             $(pub(crate) fn $name(&self, column: &str) -> Result<$value, DatabaseError> {
                 match self {
-                    Self::Sqlx(row) => Ok(with_driver!(row, DriverRow(row) => row.try_get(column))?),
+                    Self::Sqlx(row) => Ok(with_driver!(row, DriverRow(row) => row.$get(column))?),
                     #[cfg(feature = "sea-orm")]
                     Self::SeaOrm(row) => Ok(row.try_get_by(column)?),
                 }
@@ -279,4 +267,6 @@ macro_rules! column_readers {
         }
     };
 }
-column_readers!(bytes: Vec<u8>, optional_bytes: Option<Vec<u8>>, number: i64, optional_number: Option<i64>, text: String);
+column_readers!(try_get => number: i64, optional_number: Option<i64>, text: String, optional_text: Option<String>);
+// These also read the bytes of a text.
+column_readers!(try_get_unchecked => bytes: Vec<u8>, optional_bytes: Option<Vec<u8>>);

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use self::SqlErrorCode::{MySql, Postgres, Sqlite};
-use super::engine::{BINARY_LOG_IS_NOT_SYNCED, FSYNC_IS_OFF, LOG_IS_NOT_SYNCED, SYNCHRONOUS_IS_LOW};
 
 /// An error of the database, or a reason why the SDK cannot rely on it.
 #[derive(Debug, thiserror::Error)]
@@ -28,9 +27,14 @@ pub enum DatabaseError {
          decide each transaction. Use MySQL, MariaDB, PostgreSQL or SQLite"
     )]
     UnsupportedServer(String),
-    /// A connection broke, or got no response although the server ran no statement for it. The SDK opens a new one.
-    #[error("the connection to the database broke or fell silent")]
+    /// An earlier statement has broken the connection, or was cancelled.
+    #[error("the connection to the database is closed, because an earlier statement failed or was cancelled")]
     ConnectionLost,
+    /// A statement of the SDK got no response within this time. The SDK closes its connection, and replaces the idle ones.
+    #[error(
+        "the database did not respond within {0:?}: it is unreachable or overloaded, or another transaction holds a lock"
+    )]
+    Timeout(Duration),
     /// The server takes no writes, so its rows prove no commit either. The SDK replaces its connections, in case a switchover
     /// has moved the address.
     #[error("the database is read-only: its address must lead to the primary")]
@@ -43,7 +47,7 @@ pub enum DatabaseError {
     InvalidShards(usize),
     /// A setting of the database lets it lose commits. The text names the setting.
     #[error("a commit might not survive a power cut or a failover: {0}")]
-    NotDurable(&'static str),
+    NotDurable(String),
     /// A pooler in front of PostgreSQL shares sessions between clients, and does not track their prepared statements.
     #[error(
         "a connection pooler shares PostgreSQL's sessions and does not track this pool's prepared statements, so statements \
@@ -140,8 +144,6 @@ pub(crate) enum SqlErrorCode<'e> {
     Postgres {
         code: &'e str,
         is_fatal: bool,
-        table: &'e str,
-        column: &'e str,
     },
     /// The error does not come from the database.
     Absent,
@@ -155,12 +157,7 @@ impl<'e> SqlErrorCode<'e> {
         }
         #[cfg(feature = "postgres")]
         if let Some(error) = error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>() {
-            return Postgres {
-                code: error.code(),
-                is_fatal: error.severity() != sqlx::postgres::PgSeverity::Error,
-                table: error.table().unwrap_or_default(),
-                column: error.column().unwrap_or_default(),
-            };
+            return Postgres { code: error.code(), is_fatal: error.severity() != sqlx::postgres::PgSeverity::Error };
         }
         Sqlite(error.code().and_then(|code| code.parse::<u32>().ok()).unwrap_or_default() & 0xff, error.message())
     }
@@ -191,13 +188,12 @@ impl<'e> SqlErrorCode<'e> {
         }
     }
 
-    /// Says whether the transaction is certainly not committed.
+    /// Says whether a COMMIT with this error has certainly not committed.
     fn is_rejection(self) -> bool {
         match self {
-            Sqlite(code, message) => code == SQLITE_CONSTRAINT || message.starts_with("no such table"),
-            // A missing right or table, a read-only server, and a constraint. After error 3100, the other members of a group
-            // may commit.
-            MySql(number, _) => matches!(number, 1142 | 1146 | 1290 | 1792 | 3819 | 4025) || self.is_conflict(),
+            Sqlite(code, _) => code == SQLITE_CONSTRAINT,
+            // A read-only server. After error 3100, the other members of a group may commit.
+            MySql(number, _) => number == 1290 || self.is_conflict(),
             // A fatal error may come after the commit record. 40003 means "completion unknown".
             Postgres { is_fatal: true, .. } | Postgres { code: "40003", .. } | Self::Absent => false,
             // An earlier failure, a read-only server, bad data, a constraint, a conflict, a missing table or right, and a trigger.
@@ -206,55 +202,35 @@ impl<'e> SqlErrorCode<'e> {
             }
         }
     }
-
-    /// Returns the condition of a marker or an outbox row that was false. Each condition sets another column to NULL.
-    fn violated_condition(self) -> Option<DatabaseError> {
-        let (column, not_durable) = match self {
-            Sqlite(SQLITE_CONSTRAINT, message) => {
-                (message.strip_prefix("NOT NULL constraint failed: checkback_")?.split_once('.')?.1, SYNCHRONOUS_IS_LOW)
-            }
-            MySql(1048, message) => (message.split('\'').nth(1)?, LOG_IS_NOT_SYNCED),
-            Postgres { code: "23502", table: "checkback_marker" | "checkback_outbox", column, .. } => {
-                (column, FSYNC_IS_OFF)
-            }
-            _ => return None,
-        };
-        match column {
-            "group_id" | "created_ms" => Some(DatabaseError::DatabaseChanged),
-            "topic" => Some(DatabaseError::OrderKeyChanged),
-            "state" => Some(DatabaseError::NotDurable(not_durable)),
-            "message_keys" => Some(DatabaseError::NotDurable(BINARY_LOG_IS_NOT_SYNCED)),
-            _ => None,
-        }
-    }
 }
 
 impl SqlCommitError {
-    /// Classifies an error of the guard, a marker or COMMIT. A full disk, an I/O error or a lost connection does not prove that
-    /// the commit failed: a checkback reads what really happened.
-    pub(crate) fn classify(error: DatabaseError) -> Self {
-        if let Some(violated) = error.code().violated_condition() {
-            return Self::Rejected(violated);
-        }
-        match error.code() {
-            Sqlite(SQLITE_ERROR, message) if message.starts_with("no such savepoint") => Self::Ended(error),
-            MySql(1305, _) | Postgres { code: "34000", .. } => Self::Ended(error),
-            Sqlite(SQLITE_CONSTRAINT, "UNIQUE constraint failed: checkback_marker.tx_id")
-            | MySql(1062, _)
-            | Postgres { code: "23505", table: "checkback_marker", .. } => Self::Fenced(error),
-            code if code.is_rejection() => Self::Rejected(error),
-            _ => Self::Unknown(error),
-        }
+    /// Classifies an error of COMMIT. A full disk, an I/O error or a lost connection does not prove that the commit failed: a
+    /// checkback reads what really happened.
+    pub(super) fn of_commit(error: DatabaseError) -> Self {
+        if error.code().is_rejection() { Self::Rejected(error) } else { Self::Unknown(error) }
     }
 }
 
 impl DatabaseError {
+    /// The error for a query that has not returned its one row.
+    pub(crate) fn out_of_sync() -> Self {
+        sqlx::Error::Protocol("a cancelled call has left the driver out of sync with the server".to_owned()).into()
+    }
+
     pub(super) fn code(&self) -> SqlErrorCode<'_> {
         self.database_error().map_or(SqlErrorCode::Absent, SqlErrorCode::of)
     }
 
     pub(crate) fn is_conflict(&self) -> bool {
         self.code().is_conflict()
+    }
+
+    pub(super) fn is_missing_savepoint(&self) -> bool {
+        match self.code() {
+            Sqlite(SQLITE_ERROR, message) => message.starts_with("no such savepoint"),
+            code => matches!(code, MySql(1305, _)),
+        }
     }
 
     pub(crate) fn is_lock_timeout(&self) -> bool {
@@ -264,8 +240,10 @@ impl DatabaseError {
     /// Says whether the connection is gone. Otherwise the database rejected a statement.
     pub(super) fn is_connection_error(&self) -> bool {
         use sqlx::Error::{Io, Protocol, Tls, WorkerCrashed};
-        matches!(self, Self::ConnectionLost | Self::Sqlx(Io(_) | Protocol(_) | Tls(_) | WorkerCrashed))
-            || self.code().closes_connection()
+        matches!(
+            self,
+            Self::ConnectionLost | Self::Timeout(_) | Self::Sqlx(Io(_) | Protocol(_) | Tls(_) | WorkerCrashed)
+        ) || self.code().closes_connection()
     }
 
     pub(super) fn is_read_only(&self) -> bool {
@@ -276,10 +254,12 @@ impl DatabaseError {
     /// Says whether the other open connections would fail in the same way, and new ones might not. A session of MySQL keeps
     /// the privileges of its login (1142), and one of PostgreSQL may have lost its prepared statements (26000).
     pub(super) fn needs_new_connections(&self) -> bool {
-        self.is_read_only() || matches!(self.code(), MySql(1142, _) | Postgres { code: "26000", .. })
+        self.is_read_only()
+            || matches!(self, Self::Timeout(_))
+            || matches!(self.code(), MySql(1142, _) | Postgres { code: "26000", .. })
     }
 
-    pub(super) fn is_duplicate_key(&self) -> bool {
+    pub(crate) fn is_duplicate_key(&self) -> bool {
         self.database_error().is_some_and(|error| error.is_unique_violation())
     }
 
@@ -288,7 +268,7 @@ impl DatabaseError {
     pub(crate) fn is_outage(&self) -> bool {
         use sqlx::Error::{Io, PoolTimedOut, Protocol};
         match self {
-            Self::StandbyUnavailable | Self::ConnectionLost => true,
+            Self::StandbyUnavailable | Self::ConnectionLost | Self::Timeout(_) => true,
             Self::ReplicationStatus(error) => error.is_outage(),
             _ => {
                 matches!(self.driver_error(), Some(Io(_) | PoolTimedOut | Protocol(_)))

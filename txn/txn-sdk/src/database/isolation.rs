@@ -12,12 +12,11 @@ pub enum IsolationLevel {
 }
 
 impl IsolationLevel {
-    /// MySQL needs it before BEGIN. PostgreSQL accepts it there if both share a message.
-    pub(super) fn statement(self) -> &'static str {
+    pub(super) fn begin_statement(self) -> &'static str {
         match self {
-            Self::ReadCommitted => "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
-            Self::RepeatableRead => "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
-            Self::Serializable => "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+            Self::ReadCommitted => "begin_read_committed",
+            Self::RepeatableRead => "begin_repeatable_read",
+            Self::Serializable => "begin_serializable",
         }
     }
 }

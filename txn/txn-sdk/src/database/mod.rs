@@ -1,46 +1,43 @@
 //! The databases that the SDK works with: sqlx pools and `sea_orm::DatabaseConnection`, on SQLite, MySQL or MariaDB, and
 //! PostgreSQL. Knows how to begin, run one statement and finish. Knows no broker.
 
-mod connection_limit;
 mod driver;
 mod endpoint;
-mod engine;
 mod error;
 mod isolation;
 mod lease;
 #[cfg(feature = "postgres")]
 mod pooler;
-mod priority;
 mod query;
 mod replication;
 mod sdk_pool;
 #[cfg(feature = "sea-orm")]
 mod sea_orm;
-mod session;
 mod setup;
+mod statements;
 mod user_transaction;
 
 #[cfg(not(any(feature = "sqlite", feature = "mysql", feature = "postgres")))]
 compile_error!("txn-sdk needs a database: turn on one of its features `sqlite`, `mysql` and `postgres`");
 
-use std::{any::Any, time::Duration};
+use std::any::Any;
 
 use futures_util::{TryFutureExt, future::BoxFuture};
 
-pub(crate) use self::connection_limit::ConnectionLimit;
 pub(crate) use self::driver::{DriverPool, SqlRow};
-pub(crate) use self::engine::{Engine, SqlTransactionPurpose, is_in_transaction, require_durable};
+pub(crate) use self::endpoint::{ConnectionLimit, Session};
 pub use self::error::DatabaseError;
 pub(crate) use self::error::{SqlCommitError, SqlErrorCode};
 pub use self::isolation::IsolationLevel;
 pub(crate) use self::lease::ConnectionLease;
-pub(crate) use self::query::{Query, SqlExecutor, SqlOutput, SqlRequest};
-pub(crate) use self::replication::{POSTGRES_EPOCH, PrimaryEpoch, require_primary, select_primary, write_barrier};
-pub(crate) use self::sdk_pool::SdkPool;
+pub(crate) use self::query::{Query, SqlExecutor, SqlOutput};
+pub(crate) use self::replication::{require_primary, write_barrier};
+pub(crate) use self::sdk_pool::{SdkPool, SqlTransactionPurpose};
 #[cfg(feature = "sea-orm")]
 pub use self::sea_orm::SeaOrmTransaction;
-pub(crate) use self::session::Session;
-pub(crate) use self::user_transaction::UserTransaction;
+pub(crate) use self::setup::{durability_error, require_durable};
+pub(crate) use self::statements::Engine;
+pub(crate) use self::user_transaction::{CallerTransaction, UserTransaction};
 
 /// A database for the SDK's marker and inbox rows: `sqlx::{SqlitePool, MySqlPool, PgPool}`, or
 /// `sea_orm::DatabaseConnection` on any of the three. Each needs the crate's feature of that name.
@@ -80,7 +77,7 @@ pub trait DatabaseAdapter: Send + Sync + 'static {
         Box::pin(begin.map_ok(|lease| Box::new(lease) as SqlTransaction))
     }
 
-    /// A simulation fails the begin and the marker separately, and runs one task at a time.
+    /// A simulation runs one task at a time.
     fn is_simulated(&self) -> bool {
         false
     }
@@ -107,14 +104,6 @@ impl dyn OpenTransaction {
     pub(crate) fn downcast_mut<D: Database>(&mut self) -> &mut D::Connection {
         self.connection_mut().downcast_mut().expect("the transaction was begun on this database")
     }
-}
-
-/// Fails like a broken connection if `work` takes too long.
-pub(crate) async fn with_timeout<T>(work: impl Future<Output = Result<T, DatabaseError>>) -> Result<T, DatabaseError> {
-    /// Long enough to open a connection on a busy machine, too.
-    const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
-    let timed_out = |_| Err(sqlx::Error::Io(std::io::ErrorKind::TimedOut.into()).into());
-    tokio::time::timeout(QUERY_TIMEOUT, work).await.unwrap_or_else(timed_out)
 }
 
 #[cfg(feature = "sea-orm")]

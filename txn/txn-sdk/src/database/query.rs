@@ -1,19 +1,30 @@
-//! Statements with their values, and what runs them. Knows no table.
+//! A statement with its values, and what runs it. Knows no table.
+
+use std::{ops::Range, sync::Arc};
 
 use super::{DatabaseError, Engine, SqlFuture, SqlRow};
+
+/// The most items of a list in one request. Requests have 64, 32 … 1 items, so a connection keeps few statements prepared.
+const MAX_BATCH_ITEMS: usize = 64;
 
 /// Runs statements: a transaction of the SDK or of its caller, or a pool.
 pub trait SqlExecutor: Send {
     fn engine(&self) -> Engine;
-    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput>;
-
-    fn run_script(&mut self, sql: String) -> SqlFuture<'_, SqlOutput> {
-        self.run(SqlRequest::Script(sql))
-    }
+    fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput>;
 
     /// Says whether the driver counts a transaction as open. The database may have rolled it back.
     fn has_begun(&self) -> bool {
         true
+    }
+
+    /// Says whether the caller has begun this transaction. She may cancel a call between two statements, and continue.
+    fn is_borrowed(&self) -> bool {
+        false
+    }
+
+    /// Says whether other futures may run statements in this transaction while this one waits.
+    fn is_shared(&self) -> bool {
+        false
     }
 }
 
@@ -22,60 +33,13 @@ impl<T: SqlExecutor + ?Sized> SqlExecutor for Box<T> {
         T::engine(self)
     }
 
-    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
-        T::run(self, request)
-    }
-}
-
-/// What goes to the database in one round trip.
-pub enum SqlRequest<'r> {
-    /// Statements without bound parameters. Every database stops at the first one that fails.
-    Script(String),
-    /// One statement, which the driver keeps prepared.
-    Statement(String, Vec<SqlValue<'r>>),
-}
-
-/// How a server receives consecutive statements of an open transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StatementBatching {
-    OneScript,
-    /// If Galera aborts a transaction between two statements of a script, it reports no error, and the remaining statements
-    /// commit by themselves. Seen with MariaDB 10.11 and Galera 26.4.
-    SeparateRequests,
-}
-
-impl StatementBatching {
-    /// Runs the statements until one fails, and returns the output of all of them.
-    pub(crate) async fn run(self, tx: &mut dyn SqlExecutor, statements: &[String]) -> Result<SqlOutput, DatabaseError> {
-        if self == Self::OneScript {
-            return tx.run_script(statements.join("; ")).await;
-        }
-        let mut total = SqlOutput::default();
-        for statement in statements {
-            let output = tx.run_script(statement.clone()).await?;
-            total.statements += output.statements;
-            total.rows_affected += output.rows_affected;
-            total.rows.extend(output.rows);
-        }
-        Ok(total)
-    }
-
-    /// Returns one request for statements that a cancelled call must not separate. In a compound statement, MariaDB reports
-    /// Galera's abort. Such a statement does not return the output of its parts.
-    pub(crate) fn one_request(self, statements: &[String]) -> String {
-        let script = statements.join("; ");
-        if self == Self::OneScript || statements.len() == 1 {
-            script
-        } else {
-            format!("BEGIN NOT ATOMIC {script}; END")
-        }
+    fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
+        T::run(self, query)
     }
 }
 
 #[derive(Default)]
 pub struct SqlOutput {
-    /// How many statements completed.
-    pub(super) statements: usize,
     pub(crate) rows_affected: u64,
     pub(crate) rows: Vec<SqlRow>,
 }
@@ -87,65 +51,194 @@ impl SqlOutput {
     }
 }
 
-pub enum SqlValue<'v> {
+#[derive(Clone)]
+pub(crate) enum SqlValue<'v> {
     Bytes(Option<&'v [u8]>),
-    Text(&'v str),
-    Number(i64),
+    Text(Option<&'v str>),
+    Number(Option<i64>),
+    BytesList(Vec<Option<&'v [u8]>>),
+    TextList(Vec<&'v str>),
+    NumberList(Vec<i64>),
 }
 
-/// A statement with a `?` for each value, on every engine.
+macro_rules! sql_values {
+    ($($variant:ident: $($type:ty),+;)+) => {
+        $($(impl<'v> From<$type> for SqlValue<'v> {
+            fn from(value: $type) -> Self {
+                Self::$variant(value.into())
+            }
+        })+)+
+    };
+}
+sql_values! {
+    Bytes: &'v [u8], Option<&'v [u8]>;
+    Text: &'v str, Option<&'v str>;
+    Number: i64, Option<i64>;
+    BytesList: Vec<Option<&'v [u8]>>;
+    TextList: Vec<&'v str>;
+    NumberList: Vec<i64>;
+}
+
+impl<'v> From<Vec<&'v [u8]>> for SqlValue<'v> {
+    fn from(items: Vec<&'v [u8]>) -> Self {
+        Self::BytesList(items.into_iter().map(Some).collect())
+    }
+}
+
+impl SqlValue<'_> {
+    fn list_length(&self) -> Option<usize> {
+        match self {
+            Self::BytesList(items) => Some(items.len()),
+            Self::TextList(items) => Some(items.len()),
+            Self::NumberList(items) => Some(items.len()),
+            _ => None,
+        }
+    }
+
+    /// A value that is no list is the same for all items.
+    fn item(&self, index: usize) -> Self {
+        match self {
+            Self::BytesList(items) => Self::Bytes(items[index]),
+            Self::TextList(items) => Self::Text(Some(items[index])),
+            Self::NumberList(items) => Self::Number(Some(items[index])),
+            value => value.clone(),
+        }
+    }
+}
+
+/// What goes to the database in one round trip.
+pub(super) struct SqlRequest<'v> {
+    pub(super) sql: String,
+    /// `None`: the text is not prepared.
+    pub(super) values: Option<Vec<SqlValue<'v>>>,
+}
+
+/// A [statement](super::statements) with its values. On a database that does not need it, it returns no rows.
 #[must_use]
-pub(crate) struct Query<'v> {
-    sql: String,
-    values: Vec<SqlValue<'v>>,
+pub struct Query<'v> {
+    pub(crate) name: &'static str,
+    /// The text of a migration, which is in no file of statements.
+    migration: Option<&'static str>,
+    values: Vec<(&'static str, SqlValue<'v>)>,
+    pub(super) schema: Option<Arc<str>>,
+    is_batched: bool,
 }
 
 impl<'v> Query<'v> {
-    pub(crate) fn new(sql: impl Into<String>) -> Self {
-        Self { sql: sql.into(), values: Vec::new() }
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self { name, migration: None, values: Vec::new(), schema: None, is_batched: true }
     }
 
-    pub(crate) fn bytes(self, value: &'v (impl AsRef<[u8]> + ?Sized)) -> Self {
-        self.optional_bytes(Some(value.as_ref()))
+    pub(crate) fn migration(sql: &'static str) -> Self {
+        Self { migration: Some(sql), ..Self::new("migration") }
     }
 
-    pub(crate) fn optional_bytes(mut self, value: Option<&'v [u8]>) -> Self {
-        self.values.push(SqlValue::Bytes(value));
+    pub(crate) fn bind(mut self, name: &'static str, value: impl Into<SqlValue<'v>>) -> Self {
+        self.values.push((name, value.into()));
         self
     }
 
-    pub(crate) fn text(mut self, value: &'v str) -> Self {
-        self.values.push(SqlValue::Text(value));
-        self
-    }
-
-    pub(crate) fn number(mut self, value: i64) -> Self {
-        self.values.push(SqlValue::Number(value));
-        self
+    /// Sends whole lists in one request, so they may differ in length. None may be empty.
+    pub(crate) fn unbatched(self) -> Self {
+        Self { is_batched: false, ..self }
     }
 
     pub(crate) fn run(self, executor: &'v mut dyn SqlExecutor) -> SqlFuture<'v, SqlOutput> {
-        let sql = if executor.engine() == Engine::Postgres { number_placeholders(&self.sql) } else { self.sql };
-        executor.run(SqlRequest::Statement(sql, self.values))
+        executor.run(self)
     }
 
-    /// Runs an insert and returns its number of rows. MySQL inserts none if one of the keys is taken.
-    pub(crate) async fn insert(self, executor: &'v mut dyn SqlExecutor) -> Result<u64, DatabaseError> {
-        match self.run(executor).await {
-            Err(error) if error.is_duplicate_key() => Ok(0),
-            result => Ok(result?.rows_affected),
+    /// Returns the requests in their order. An empty list in braces needs none.
+    pub(super) fn requests(&self, engine: Engine) -> Vec<SqlRequest<'v>> {
+        let Some(text) = self.migration.or_else(|| engine.statement(self.name)) else { return Vec::new() };
+        if self.migration.is_some() || text.ends_with(';') {
+            return vec![SqlRequest { sql: text.to_owned(), values: None }];
         }
+        let length = text.split_once('{').and_then(|(_, part)| self.list_length(part));
+        let Some(length) = length.filter(|_| self.is_batched) else { return vec![self.request(engine, text, None)] };
+        let mut requests = Vec::new();
+        let mut start = 0;
+        while start < length {
+            let end = start + MAX_BATCH_ITEMS.min(1 << (length - start).ilog2());
+            requests.push(self.request(engine, text, Some(start..end)));
+            start = end;
+        }
+        requests
+    }
+
+    fn request(&self, engine: Engine, mut text: &str, batch: Option<Range<usize>>) -> SqlRequest<'v> {
+        let mut sql = String::with_capacity(2 * text.len());
+        let mut values = Vec::new();
+        let mut append = |sql: &mut String, text: &str, item: usize| {
+            let mut pieces = text.split('$');
+            sql.push_str(pieces.next().unwrap_or_default());
+            for (name, mut rest) in pieces.map(split_name) {
+                match (name, &self.schema) {
+                    ("schema", Some(schema)) => sql.push_str(schema),
+                    ("schema", None) => rest = rest.trim_start_matches('.'),
+                    _ if engine == Engine::Postgres => sql.push_str(&format!("${}", self.position(name) + 1)),
+                    _ => {
+                        sql.push('?');
+                        values.push(self.values[self.position(name)].1.item(item));
+                    }
+                }
+                sql.push_str(rest);
+            }
+        };
+        while let Some((before, rest)) = text.split_once('{') {
+            let (part, after) = rest.split_once('}').expect("each brace is closed");
+            append(&mut sql, before, 0);
+            let items = batch.clone().unwrap_or_else(|| 0..self.list_length(part).unwrap_or_default());
+            for item in items.clone() {
+                if item > items.start {
+                    sql.push_str(if part.starts_with("(SELECT") { " UNION ALL " } else { ", " });
+                }
+                append(&mut sql, part, item);
+            }
+            text = after;
+        }
+        append(&mut sql, text, 0);
+        if engine == Engine::Postgres {
+            values.extend(self.values.iter().map(|(_, value)| value.clone()));
+        }
+        SqlRequest { sql, values: Some(values) }
+    }
+
+    fn position(&self, name: &str) -> usize {
+        let position = self.values.iter().position(|(bound, _)| *bound == name);
+        position.unwrap_or_else(|| panic!("the statement {} needs the value {name}", self.name))
+    }
+
+    /// Returns the length of the first list that `text` names.
+    fn list_length(&self, text: &str) -> Option<usize> {
+        let mut names = text.split('$').skip(1).map(|piece| split_name(piece).0).filter(|name| *name != "schema");
+        names.find_map(|name| self.values[self.position(name)].1.list_length())
     }
 }
 
-fn number_placeholders(sql: &str) -> String {
-    let mut numbered = String::with_capacity(2 * sql.len());
-    for (number, part) in sql.split('?').enumerate() {
-        if number > 0 {
-            numbered.push('$');
-            numbered.push_str(&number.to_string());
+fn split_name(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|letter: char| !letter.is_ascii_lowercase() && letter != '_').unwrap_or(text.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_is_one_array_on_postgres_and_batches_elsewhere() {
+        let mut query = Query::new("select_marker_states").bind("tx_id", vec![b"id".as_slice(); 3]);
+        query.schema = Some("shop".into());
+        for (engine, expected) in [
+            (Engine::Postgres, vec!["shop.checkback_marker WHERE tx_id = ANY ($1)"]),
+            (
+                Engine::MySql,
+                vec!["shop.checkback_marker WHERE tx_id IN (?, ?)", "shop.checkback_marker WHERE tx_id IN (?)"],
+            ),
+        ] {
+            let requests = query.requests(engine);
+            assert_eq!(
+                Vec::from_iter(requests.iter().map(|request| request.sql.split_once("FROM ").unwrap().1)),
+                expected
+            );
         }
-        numbered.push_str(part);
     }
-    numbered
 }

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    DatabaseError, Engine, Query, SdkPool, SqlCommitError, SqlOutput, SqlTransaction, SqlTransactionPurpose,
-    engine::MYSQL_IS_WRITABLE, require_durable, with_timeout,
+    DatabaseError, Engine, OpenTransaction, Query, SdkPool, SqlCommitError, SqlTransaction, SqlTransactionPurpose,
+    durability_error,
 };
 
 /// How long a server's status is reused. Each transaction reads the role and the name of its own server, so this only limits
@@ -32,12 +32,9 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest and the longest interval between two queries while a standby catches up. The interval doubles each time.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(200));
 
-/// A primary cannot become a standby without a restart, so its start time identifies it. `status` has the same expression.
-pub(crate) const POSTGRES_EPOCH: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
-
 /// Identifies a primary with synchronous standbys. Positions in its log are comparable only within an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PrimaryEpoch(pub(crate) i64);
+struct PrimaryEpoch(i64);
 
 /// The status of a primary that is configured to wait for standbys.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +74,10 @@ impl ReplicationState {
         self.latest.lock().clone()
     }
 
+    pub(super) fn newest_server(&self) -> Option<ServerSample> {
+        self.servers.lock().last().cloned()
+    }
+
     fn find_recent(&self, is_wanted: impl Fn(&ServerSample) -> bool) -> Option<ServerSample> {
         let mut servers = self.servers.lock();
         servers.retain(|server| server.at.elapsed() < MAX_STATUS_AGE);
@@ -103,45 +104,40 @@ impl SdkPool {
     /// Returns the barrier for `tx`. Fails with [`DatabaseError::ReadOnly`] if its server is no primary, and with
     /// [`DatabaseError::StandbyUnavailable`] while a commit would wait for a standby that is not connected.
     pub(crate) async fn barrier(&self, tx: &mut SqlTransaction) -> Result<ReplicationBarrier, DatabaseError> {
-        let primary = tx.run_script(select_primary(self.engine())).await?;
-        self.barrier_for(tx, primary, None).await
+        let name = require_primary(&mut **tx).await?;
+        self.barrier_for(tx, name, None).await
     }
 
     /// Works like [`Self::barrier`], but relies on no earlier status.
     pub(crate) async fn fresh_barrier(&self, tx: &mut SqlTransaction) -> Result<ReplicationBarrier, DatabaseError> {
-        Ok(self.barrier_in_epoch(self.read_epoch(tx).await?))
+        let epoch = self.read_epoch(&mut **tx).await?;
+        Ok(ReplicationBarrier(epoch.map(|epoch| (self.clone(), epoch))))
     }
 
-    /// Works like [`Self::barrier`], for a transaction that has run [`select_primary`].
+    /// Works like [`Self::barrier`], for a transaction that has read the name of its primary.
     pub(super) async fn barrier_for(
         &self,
         tx: &mut SqlTransaction,
-        primary: SqlOutput,
+        name: String,
         expected: Option<&ServerSample>,
     ) -> Result<ReplicationBarrier, DatabaseError> {
-        let name = primary_name(tx, &primary)?;
         let epoch = match expected {
             Some(server) if server.name == name => server.epoch,
-            _ => self.sample(tx, name).await?.epoch,
+            _ => self.sample(&mut **tx, name).await?.epoch,
         };
-        Ok(self.barrier_in_epoch(epoch))
+        Ok(ReplicationBarrier(epoch.map(|epoch| (self.clone(), epoch))))
     }
 
-    /// Returns the barrier for rows that a primary has returned together with its epoch. `None`: it has no synchronous standby.
-    pub(crate) fn barrier_in_epoch(&self, epoch: Option<PrimaryEpoch>) -> ReplicationBarrier {
-        ReplicationBarrier(epoch.map(|epoch| (self.clone(), epoch)))
-    }
-
-    /// Returns a recent sample of any server, or takes one in `tx`.
-    pub(super) async fn recent_server(&self, tx: &mut SqlTransaction) -> Result<ServerSample, DatabaseError> {
-        if let Some(server) = self.endpoint.replication.find_recent(|_| true) {
-            return Ok(server);
+    /// Takes a sample on this connection, unless there is a recent one of any server.
+    pub(super) async fn refresh_sample(&self, tx: &mut dyn OpenTransaction) -> Result<(), DatabaseError> {
+        if self.endpoint.replication.find_recent(|_| true).is_none() {
+            let name = require_primary(tx).await?;
+            self.sample(tx, name).await?;
         }
-        let name = require_primary(tx).await?;
-        self.sample(tx, name).await
+        Ok(())
     }
 
-    async fn sample(&self, tx: &mut SqlTransaction, name: String) -> Result<ServerSample, DatabaseError> {
+    async fn sample(&self, tx: &mut dyn OpenTransaction, name: String) -> Result<ServerSample, DatabaseError> {
         if let Some(server) = self.endpoint.replication.find_recent(|server| server.name == name) {
             return Ok(server);
         }
@@ -150,7 +146,7 @@ impl SdkPool {
         Ok(server)
     }
 
-    async fn read_epoch(&self, tx: &mut SqlTransaction) -> Result<Option<PrimaryEpoch>, DatabaseError> {
+    async fn read_epoch(&self, tx: &mut dyn OpenTransaction) -> Result<Option<PrimaryEpoch>, DatabaseError> {
         let at = Instant::now();
         let status = read_status(tx).await?;
         *self.endpoint.replication.latest.lock() = Some((at, Ok(status)));
@@ -165,7 +161,7 @@ impl SdkPool {
             Some(shared) => shared,
             None => {
                 let at = Instant::now();
-                (at, with_timeout(Box::pin(self.query_status())).await.map_err(Arc::new))
+                (at, Box::pin(self.query_status()).await.map_err(Arc::new))
             }
         };
         *state.latest.lock() = Some((at, sample.clone()));
@@ -175,7 +171,7 @@ impl SdkPool {
     async fn query_status(&self) -> Result<Option<StandbyStatus>, DatabaseError> {
         // The relay may wait for this result, too.
         let mut tx = self.with_high_priority().begin(SqlTransactionPurpose::Read).await?;
-        let status = read_status(&mut tx).await?;
+        let status = read_status(&mut *tx).await?;
         tx.commit().await?;
         Ok(status)
     }
@@ -188,46 +184,18 @@ fn epoch_if_available(status: Option<StandbyStatus>) -> Result<Option<PrimaryEpo
     }
 }
 
-/// Selects a name that tells the server from the others, and no row unless it is a primary. It is much cheaper than the status.
-pub(crate) fn select_primary(engine: Engine) -> String {
-    match engine {
-        Engine::Sqlite => "SELECT '' AS name".to_owned(),
-        Engine::MySql => {
-            format!(
-                "SELECT CONCAT_WS(' ', @@server_id, @@hostname, @@port) AS name FROM DUAL WHERE {MYSQL_IS_WRITABLE}"
-            )
-        }
-        Engine::Postgres => "SELECT pg_postmaster_start_time()::text AS name WHERE NOT pg_is_in_recovery()".to_owned(),
+/// Returns a name that tells the server from the others, or [`DatabaseError::ReadOnly`] unless it is a primary. It is much
+/// cheaper than the status.
+pub(crate) async fn require_primary(tx: &mut dyn OpenTransaction) -> Result<String, DatabaseError> {
+    if tx.engine() == Engine::Sqlite {
+        return Ok(String::new());
     }
+    let primary = Query::new("select_primary").run(tx).await?.rows.pop();
+    primary.ok_or_else(|| tx.session().discard_as_read_only())?.text("server")
 }
 
-fn primary_name(tx: &SqlTransaction, primary: &SqlOutput) -> Result<String, DatabaseError> {
-    primary.rows.last().ok_or_else(|| tx.session().discard_as_read_only())?.text("name")
-}
-
-/// Returns the name of the server, or [`DatabaseError::ReadOnly`] unless it is a primary.
-pub(crate) async fn require_primary(tx: &mut SqlTransaction) -> Result<String, DatabaseError> {
-    let sql = select_primary(tx.engine());
-    let primary = tx.run_script(sql).await?;
-    primary_name(tx, &primary)
-}
-
-/// Returns the statement `status`, which the inboxes of all languages share. It selects no row on a primary without synchronous
-/// standbys.
-fn select_status(engine: Engine) -> Option<String> {
-    let file = match engine {
-        Engine::Sqlite => return None,
-        Engine::MySql => include_str!("../../statements/mysql.sql"),
-        Engine::Postgres => include_str!("../../statements/postgres.sql"),
-    };
-    let section = file.split("-- name: ").find_map(|section| section.strip_prefix("status\n"));
-    let lines = section.expect("each file has this statement").lines().filter(|line| !line.starts_with("--"));
-    Some(Vec::from_iter(lines).join("\n"))
-}
-
-async fn read_status(tx: &mut SqlTransaction) -> Result<Option<StandbyStatus>, DatabaseError> {
-    let Some(sql) = select_status(tx.engine()) else { return Ok(None) };
-    let Some(row) = Query::new(sql).run(tx).await?.rows.pop() else { return Ok(None) };
+async fn read_status(tx: &mut dyn OpenTransaction) -> Result<Option<StandbyStatus>, DatabaseError> {
+    let Some(row) = Query::new("status").run(tx).await?.rows.pop() else { return Ok(None) };
     let session = tx.session();
     if row.number("is_primary")? != 1 {
         return Err(session.discard_as_read_only());
@@ -249,18 +217,12 @@ pub(crate) async fn write_barrier(tx: &mut SqlTransaction) -> Result<(), Databas
         return Ok(());
     }
     let [high, low, ..] = uuid::Uuid::new_v4().into_bytes();
-    let key = 2 + u32::from(u16::from_be_bytes([high, low]));
-    let may_write = format!("{MYSQL_IS_WRITABLE} AND {}", Engine::MySql.is_durable());
-    let statements = [
-        format!("INSERT INTO checkback_schema (one, version) SELECT {key}, 0 FROM DUAL WHERE {may_write}"),
-        format!("DELETE FROM checkback_schema WHERE one = {key}"),
-    ];
-    if tx.session().batching().run(tx, &statements).await?.rows_affected > 0 {
-        return Ok(());
+    let key = 2 + i64::from(u16::from_be_bytes([high, low]));
+    if Query::new("insert_barrier_row").bind("key", key).run(tx).await?.rows_affected == 0 {
+        require_primary(&mut **tx).await?;
+        return Err(durability_error(tx).await);
     }
-    require_primary(tx).await?;
-    require_durable(tx).await?;
-    Err(DatabaseError::NotDurable("a setting has just changed"))
+    Query::new("delete_barrier_row").bind("key", key).run(tx).await.map(drop)
 }
 
 impl ReplicationBarrier {
@@ -293,7 +255,7 @@ impl ReplicationBarrier {
         if tx.engine() == Engine::MySql {
             // The write must reach the server that showed the rows, so it keeps the connection. It needs a new
             // transaction, because strict snapshot isolation rejects writes to rows that changed after the snapshot.
-            tx.run_script("ROLLBACK AND CHAIN".to_owned()).await?;
+            Query::new("restart").run(&mut tx).await?;
             write_barrier(&mut tx).await?;
             tx.commit().await?;
         } else {

@@ -2,18 +2,37 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, sleep},
+};
 
 use super::{
-    ConnectionLease, ConnectionLimit, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel,
-    OpenTransaction, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, SqlTransaction, SqlTransactionPurpose,
-    endpoint::DatabaseEndpoint, priority::Priority, require_primary, session::SessionLabel,
+    ConnectionLease, ConnectionLimit, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel, Query,
+    SqlExecutor, SqlFuture, SqlOutput, SqlTransaction,
+    endpoint::{DatabaseEndpoint, Priority, RESERVED_CONNECTIONS},
+    require_primary,
     user_transaction::writer_permit,
 };
 
-const DEFAULT_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The server ends the session of a relay that stays silent in a transaction for this long.
-const RELAY_SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The server ends a write of the SDK whose client stays silent for this long. Other instances may wait for its locks.
+const WRITE_SERVER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The pause between two attempts to get SQLite's write lock.
+const SQLITE_LOCK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// What a transaction is for. All but the first run on the reserved connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SqlTransactionPurpose {
+    /// The user's work, with the isolation that the user has set.
+    User,
+    Read,
+    Write,
+    /// A user's transaction waits for it, and it usually only reads. The caller checks that the server is a primary before it
+    /// writes.
+    UrgentWrite,
+    /// A write that locks no gaps on MySQL.
+    Cleanup,
+}
 
 /// The user's pool together with its reserved connections. It connects on demand, and is cheap to clone.
 #[derive(Clone)]
@@ -22,19 +41,24 @@ pub(crate) struct SdkPool {
     pub(super) endpoint: Arc<DatabaseEndpoint>,
     /// The level of the user's transactions. `None`: the default of the connections.
     pub(crate) isolation: Option<IsolationLevel>,
+    /// The server ends a user's transaction whose client stays silent for this long.
+    pub(super) server_timeout: Option<Duration>,
     /// How long the SDK's own transactions wait for a lock.
-    pub(crate) lock_timeout: Duration,
-    pub(super) priority: Priority,
+    lock_timeout: Duration,
+    priority: Priority,
 }
 
 impl SdkPool {
+    /// The statements that begin a transaction set this one. Any other takes a further round trip.
+    pub(crate) const DEFAULT_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
     pub(crate) fn new(database: &impl Database) -> Result<Self, DatabaseError> {
-        let endpoint = DatabaseEndpoint::of(database.driver_pool().ok_or(DatabaseError::Unsupported)?);
         Ok(Self {
             adapter: Arc::new(database.clone()),
-            endpoint,
+            endpoint: DatabaseEndpoint::of(database.driver_pool().ok_or(DatabaseError::Unsupported)?),
             isolation: None,
-            lock_timeout: DEFAULT_LOCK_TIMEOUT,
+            server_timeout: None,
+            lock_timeout: Self::DEFAULT_LOCK_TIMEOUT,
             priority: Priority::Normal,
         })
     }
@@ -43,13 +67,14 @@ impl SdkPool {
         Self { lock_timeout, ..self.clone() }
     }
 
+    /// Returns a pool that may take the last reserved connection.
     pub(crate) fn with_high_priority(&self) -> Self {
         Self { priority: Priority::High, ..self.clone() }
     }
 
     /// Returns a pool with reserved connections of its own, which count toward `limit`.
-    pub(crate) fn under_limit(&self, limit: &Arc<ConnectionLimit>) -> Self {
-        Self { endpoint: DatabaseEndpoint::under_limit(self.endpoint.pool.clone(), limit), ..self.clone() }
+    pub(crate) fn under_limit(&self, limit: &ConnectionLimit) -> Self {
+        Self { endpoint: Arc::new(DatabaseEndpoint::new(self.endpoint.pool.clone(), limit)), ..self.clone() }
     }
 
     /// Replaces all connections, because new ones may reach another server.
@@ -62,61 +87,102 @@ impl SdkPool {
     }
 
     /// Begins a transaction on a reserved connection.
-    pub(crate) async fn begin(&self, purpose: SqlTransactionPurpose) -> Result<SqlTransaction, DatabaseError> {
-        self.begin_holding(purpose, &[], Vec::new()).await
+    pub(crate) fn begin(&self, purpose: SqlTransactionPurpose) -> SqlFuture<'_, SqlTransaction> {
+        self.begin_holding(purpose, Vec::new())
     }
 
-    /// Begins a write of the relay. Other relays wait for its locks, so the server releases them if this machine dies. On SQLite a
-    /// producer's relay queues with the user's transactions, so that they cannot starve it.
+    /// Begins a write of the relay. On SQLite a producer's relay queues with the user's transactions, so that they cannot starve it.
     pub(crate) async fn begin_for_relay(&self) -> Result<SqlTransaction, DatabaseError> {
-        let first = self.engine().limit_silence(RELAY_SILENCE_TIMEOUT);
-        let permits = Vec::from_iter(writer_permit(self).await);
-        self.begin_holding(SqlTransactionPurpose::Write, first.as_slice(), permits).await
+        self.begin_holding(SqlTransactionPurpose::Write, Vec::from_iter(writer_permit(self).await)).await
     }
 
-    async fn begin_holding(
+    pub(super) fn begin_holding(
         &self,
         purpose: SqlTransactionPurpose,
-        first: &[String],
         permits: Vec<OwnedSemaphorePermit>,
-    ) -> Result<SqlTransaction, DatabaseError> {
-        use SqlTransactionPurpose::{Cleanup, Write};
-        // A binary log of statements rejects writes at the isolation level of a clean-up.
-        let logs_statements = self.endpoint.features.get().is_some_and(|features| features.logs_statements);
-        let purpose = if purpose == Cleanup && logs_statements { Write } else { purpose };
-        let mut tx = self.begin_with(purpose, first, permits).await?;
-        // MySQL lets an administrator write on a replica. A tombstone there would not wait for the primary's open transaction.
-        if self.engine() == Engine::MySql && matches!(purpose, Write | Cleanup) {
-            require_primary(&mut tx).await?;
-        }
-        Ok(tx)
-    }
-
-    /// Begins a transaction, and runs the statements `first` in the same round trip.
-    pub(super) fn begin_with<'a>(
-        &'a self,
-        purpose: SqlTransactionPurpose,
-        first: &'a [String],
-        permits: Vec<OwnedSemaphorePermit>,
-    ) -> SqlFuture<'a, SqlTransaction> {
-        let begin = ConnectionLease::acquire(self, purpose, move |lease| {
-            let mut script = vec![self.begin_statement(purpose)];
-            script.extend(lease.session().label.map(SessionLabel::lock));
-            script.extend_from_slice(first);
-            Box::pin(lease.call(move |driver| driver.as_dyn().begin_level(Some(script.join("; ")))))
+    ) -> SqlFuture<'_, SqlTransaction> {
+        let begin = self.lease(purpose, move |lease| match purpose {
+            SqlTransactionPurpose::User => Box::pin(self.clone().begin_for_user(lease)),
+            _ => Box::pin(self.clone().begin_reserved(lease, purpose)),
         });
         self.adapter.wrap(purpose, Box::pin(async move { Ok(begin.await?.0.holding(permits)) }))
     }
 
-    fn begin_statement(&self, purpose: SqlTransactionPurpose) -> String {
-        let engine = self.engine();
-        if purpose != SqlTransactionPurpose::User {
-            return engine.begin_reserved(purpose, self.lock_timeout);
+    async fn begin_for_user(self, lease: &mut ConnectionLease) -> Result<(), DatabaseError> {
+        // After BEGIN, this query would fix the transaction's snapshot and isolation level.
+        self.refresh_sample(lease).await?;
+        // With one writer, every transaction is serializable.
+        let isolation = if self.engine() == Engine::Sqlite { None } else { self.isolation };
+        lease.begin(isolation.map_or("begin_user", IsolationLevel::begin_statement)).await?;
+        if let Some(limit) = self.server_timeout {
+            lease.set_server_timeout(limit).await?;
         }
-        match self.isolation {
-            // With one writer, every transaction is serializable.
-            Some(level) if engine != Engine::Sqlite => format!("{}; {}", level.statement(), engine.begin_guarded()),
-            _ => engine.begin_guarded().to_owned(),
+        Ok(())
+    }
+
+    async fn begin_reserved(
+        self,
+        lease: &mut ConnectionLease,
+        purpose: SqlTransactionPurpose,
+    ) -> Result<(), DatabaseError> {
+        use SqlTransactionPurpose::{Cleanup, Read, Write};
+        let is_mysql = self.engine() == Engine::MySql;
+        // A binary log of statements rejects writes at the isolation level of a clean-up.
+        let logs_statements = self.endpoint.features.get().is_some_and(|features| features.logs_statements);
+        let statement = match purpose {
+            Read => "begin_read",
+            Cleanup if is_mysql && !logs_statements => "begin_cleanup",
+            _ => "begin_write",
+        };
+        let began = Instant::now();
+        while let Err(error) = lease.begin(statement).await {
+            if !error.is_lock_timeout() || began.elapsed() >= self.lock_timeout {
+                return Err(error);
+            }
+            sleep(SQLITE_LOCK_INTERVAL).await;
+        }
+        if self.lock_timeout != Self::DEFAULT_LOCK_TIMEOUT {
+            let millis = self.lock_timeout.as_millis().clamp(1, i32::MAX as u128) as i64;
+            Query::new("set_lock_timeout")
+                .bind("millis", millis)
+                .bind("seconds", (millis + 999) / 1000)
+                .run(lease)
+                .await?;
+        }
+        if matches!(purpose, Write | Cleanup) {
+            lease.set_server_timeout(WRITE_SERVER_TIMEOUT).await?;
+            // MySQL lets an administrator write on a replica. A tombstone there would not wait for the primary's open transaction.
+            if is_mysql {
+                require_primary(lease).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Acquires a connection, and runs its first request. If an idle connection turns out to be broken, it tries the next one.
+    async fn lease<T>(
+        &self,
+        purpose: SqlTransactionPurpose,
+        first: impl for<'l> Fn(&'l mut ConnectionLease) -> SqlFuture<'l, T>,
+    ) -> Result<(ConnectionLease, T), DatabaseError> {
+        let mut retries = self.endpoint.pool.max_connections().max(RESERVED_CONNECTIONS);
+        loop {
+            let connection = match purpose {
+                SqlTransactionPurpose::User => self.endpoint.acquire_for_user().await?,
+                SqlTransactionPurpose::UrgentWrite => self.endpoint.acquire_reserved(Priority::High).await?,
+                _ => self.endpoint.acquire_reserved(self.priority).await?,
+            };
+            let may_be_stale = connection.may_be_stale;
+            let mut lease = ConnectionLease::new(self.endpoint.clone(), connection);
+            let error = match first(&mut lease).await {
+                Ok(output) => return Ok((lease, output)),
+                Err(error) => error,
+            };
+            let _ = lease.roll_back().await;
+            if !may_be_stale || !error.is_connection_error() || retries == 0 {
+                return Err(error);
+            }
+            retries -= 1;
         }
     }
 
@@ -128,60 +194,38 @@ impl SdkPool {
         AutocommitExecutor { pool: self, purpose: SqlTransactionPurpose::Write }
     }
 
-    /// Runs queries in a transaction of their own, with one round trip to a server.
-    pub(crate) fn read_in_one_round_trip(&self, queries: String) -> SqlFuture<'_, SqlOutput> {
-        let (begin, end) = match self.engine() {
-            Engine::Sqlite => return Box::pin(async move { self.reader().run_script(queries).await }),
-            Engine::MySql => (self.begin_statement(SqlTransactionPurpose::Read), "; COMMIT"),
-            // The statements of one message share a transaction. Their rows come as text, in which sqlx reads only hexadecimal bytes.
-            Engine::Postgres => {
-                let millis = self.lock_timeout.as_millis();
-                let settings = format!("SET LOCAL lock_timeout = {millis}; SET LOCAL bytea_output = 'hex'");
-                (format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {settings}"), "")
-            }
-        };
-        Box::pin(self.with_reserved(move |lease| {
-            let label = lease.session().label.map(|label| label.lock() + ";").unwrap_or_default();
-            lease.run_script(format!("{begin}; {label} {queries}{end}"))
-        }))
-    }
-
-    /// Runs a short script that may be repeated, and leaves no transaction open. It has no label, so it counts as lost after
-    /// two lookups.
-    pub(super) fn run_without_transaction(&self, sql: String) -> SqlFuture<'_, SqlOutput> {
-        Box::pin(self.with_reserved(move |lease| lease.run_script(sql.clone())))
-    }
-
     /// Fails with [`DatabaseError::ReadOnly`] unless the server is a primary.
     pub(crate) async fn require_primary(&self) -> Result<(), DatabaseError> {
         let mut tx = self.begin(SqlTransactionPurpose::Read).await?;
-        require_primary(&mut tx).await?;
+        require_primary(&mut *tx).await?;
         tx.rollback().await
     }
 
     /// Checks that the server responds and accepts writes. It uses an open connection, so that a failover which breaks the
     /// handlers' connections breaks this one too.
     pub(crate) async fn check_health(&self, tests_new_connection: bool) -> Result<(), DatabaseError> {
-        let check = || Box::pin(self.with_reserved(|lease| Box::pin(lease.require_writable())));
+        let pool = self.with_high_priority();
+        let check = || Box::pin(pool.without_transaction(|lease| Box::pin(lease.require_writable())));
         check().await?;
         if tests_new_connection {
-            self.endpoint.close_idle_reserved();
+            self.endpoint.discard_reserved();
             check().await?;
         }
         Ok(())
     }
 
-    async fn with_reserved<T>(
+    /// Runs a request that may be repeated on a reserved connection.
+    pub(super) async fn without_transaction<T>(
         &self,
         request: impl for<'l> Fn(&'l mut ConnectionLease) -> SqlFuture<'l, T>,
     ) -> Result<T, DatabaseError> {
-        let (mut lease, output) = ConnectionLease::acquire(self, SqlTransactionPurpose::Read, request).await?;
-        lease.release();
+        let (mut lease, output) = self.lease(SqlTransactionPurpose::Read, request).await?;
+        lease.release().await;
         Ok(output)
     }
 }
 
-/// Runs each request in a transaction of its own, on a reserved connection.
+/// Runs each query in a transaction of its own, on a reserved connection.
 pub(crate) struct AutocommitExecutor<'p> {
     pool: &'p SdkPool,
     purpose: SqlTransactionPurpose,
@@ -192,10 +236,10 @@ impl SqlExecutor for AutocommitExecutor<'_> {
         self.pool.engine()
     }
 
-    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
+    fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
         Box::pin(async move {
             let mut tx = self.pool.begin(self.purpose).await?;
-            let output = tx.run(request).await?;
+            let output = tx.run(query).await?;
             tx.commit().await?;
             Ok(output)
         })

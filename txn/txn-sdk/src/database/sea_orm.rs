@@ -1,5 +1,5 @@
 //! Transactions for users of sea-orm. They run on its sqlx pool, because a `DatabaseTransaction` can neither begin with a
-//! script nor close a silent connection.
+//! script nor close its connection.
 
 use std::{
     any::Any,
@@ -21,10 +21,10 @@ use sea_query_sqlx::SqlxValues;
 use sqlx::{AssertSqlSafe, Executor};
 
 use super::{
-    ConnectionLease, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Session,
-    SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, SqlRow, SqlTransaction, SqlTransactionPurpose,
+    ConnectionLease, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Query, Session,
+    SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlRow, SqlTransaction, SqlTransactionPurpose,
     driver::{DriverConnection, with_driver},
-    query::SqlValue,
+    query::{SqlRequest, SqlValue},
     sealed,
 };
 
@@ -87,7 +87,8 @@ impl SeaOrmTransaction {
         &self,
         call: impl for<'c> FnOnce(&'c mut DriverConnection) -> BoxFuture<'c, sqlx::Result<T>>,
     ) -> Result<T, RuntimeErr> {
-        self.lease().await.map_err(runtime_error)?.call(call).await.map_err(runtime_error)
+        let mut lease = self.lease().await.map_err(|error| RuntimeErr::Internal(error.to_string()))?;
+        call(lease.driver()).await.map_err(|error| RuntimeErr::SqlxError(error.into()))
     }
 
     async fn end_savepoint(mut self, commits: bool) -> Result<(), DbErr> {
@@ -111,14 +112,6 @@ impl SeaOrmTransaction {
             })
         });
         ended.await.map_err(DbErr::Query)
-    }
-}
-
-fn runtime_error(error: DatabaseError) -> RuntimeErr {
-    match error {
-        DatabaseError::Sqlx(error) => RuntimeErr::SqlxError(error.into()),
-        DatabaseError::ConnectionLost => RuntimeErr::SqlxError(sqlx::Error::Io(std::io::Error::other(error)).into()),
-        other => RuntimeErr::Internal(other.to_string()),
     }
 }
 
@@ -266,7 +259,8 @@ impl Debug for SeaOrmTransaction {
 /// A transaction for `publish_in`: sea-orm's or the SDK's. `ConnectionTrait` cannot be a trait object, and pools implement it, too.
 pub trait SeaOrmHandle: Sync {
     fn backend(&self) -> DbBackend;
-    fn send(&self, request: SqlRequest<'_>) -> BoxFuture<'_, Result<Vec<QueryResult>, DbErr>>;
+    /// Returns only the rows of a prepared statement, which is all that `publish_in` reads.
+    fn fetch<'r>(&'r self, query: Query<'r>, engine: Engine) -> SqlFuture<'r, SqlOutput>;
 }
 
 impl sealed::Transaction for DatabaseTransaction {}
@@ -277,22 +271,42 @@ impl<T: ConnectionTrait + sealed::Transaction> SeaOrmHandle for T {
         self.get_database_backend()
     }
 
-    fn send(&self, request: SqlRequest<'_>) -> BoxFuture<'_, Result<Vec<QueryResult>, DbErr>> {
-        match request {
-            SqlRequest::Script(sql) => Box::pin(async move { self.execute_unprepared(&sql).await.map(|_| Vec::new()) }),
-            SqlRequest::Statement(sql, values) => {
-                let values = values.iter().map(|value| match *value {
-                    SqlValue::Bytes(bytes) => sea_orm::Value::from(bytes.map(<[u8]>::to_vec)),
-                    SqlValue::Text(text) => text.into(),
-                    SqlValue::Number(number) => number.into(),
-                });
-                self.query_all_raw(Statement::from_sql_and_values(self.get_database_backend(), sql, values))
+    fn fetch<'r>(&'r self, query: Query<'r>, engine: Engine) -> SqlFuture<'r, SqlOutput> {
+        Box::pin(async move {
+            let mut output = SqlOutput::default();
+            for SqlRequest { sql, values } in query.requests(engine) {
+                if let Some(values) = values {
+                    let statement =
+                        Statement::from_sql_and_values(self.backend(), sql, values.into_iter().map(to_value));
+                    output.rows.extend(self.query_all_raw(statement).await?.into_iter().map(SqlRow::SeaOrm));
+                } else {
+                    self.execute_unprepared(&sql).await?;
+                }
             }
-        }
+            Ok(output)
+        })
     }
 }
 
-/// Its output has only the rows of a prepared statement, which is all that `publish_in` reads.
+fn to_value(value: SqlValue<'_>) -> sea_orm::Value {
+    match value {
+        SqlValue::Bytes(bytes) => bytes.map(<[u8]>::to_vec).into(),
+        SqlValue::Text(text) => text.map(str::to_owned).into(),
+        SqlValue::Number(number) => number.into(),
+        #[cfg(feature = "postgres")]
+        SqlValue::BytesList(items) => {
+            let items = items.into_iter().map(|bytes| to_value(SqlValue::Bytes(bytes)));
+            sea_orm::Value::Array(sea_orm::sea_query::ArrayType::Bytes, Some(Box::new(items.collect())))
+        }
+        #[cfg(feature = "postgres")]
+        SqlValue::TextList(items) => Vec::from_iter(items.into_iter().map(str::to_owned)).into(),
+        #[cfg(feature = "postgres")]
+        SqlValue::NumberList(items) => items.into(),
+        #[cfg(not(feature = "postgres"))]
+        _ => unreachable!("only PostgreSQL gets arrays"),
+    }
+}
+
 impl SqlExecutor for &(dyn SeaOrmHandle + '_) {
     fn engine(&self) -> Engine {
         match self.backend() {
@@ -302,11 +316,12 @@ impl SqlExecutor for &(dyn SeaOrmHandle + '_) {
         }
     }
 
-    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
-        let rows = self.send(request);
-        Box::pin(async move {
-            Ok(SqlOutput { rows: rows.await?.into_iter().map(SqlRow::SeaOrm).collect(), ..SqlOutput::default() })
-        })
+    fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
+        self.fetch(query, self.engine())
+    }
+
+    fn is_shared(&self) -> bool {
+        true
     }
 }
 
@@ -350,8 +365,8 @@ impl SqlExecutor for SeaOrmTransaction {
         self.session.engine()
     }
 
-    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
-        Box::pin(async move { self.lease().await?.run(request).await })
+    fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
+        Box::pin(async move { self.lease().await?.run(query).await })
     }
 }
 

@@ -17,9 +17,7 @@ use mq_protocol::ids::UnixMillis;
 
 use crate::cleanup::RowCleaner;
 use crate::clock;
-use crate::database::{
-    Database, DatabaseError, Engine, Query, SdkPool, SqlCommitError, SqlTransaction, SqlTransactionPurpose,
-};
+use crate::database::{Database, DatabaseError, SdkPool, SqlCommitError, SqlTransaction, SqlTransactionPurpose};
 use crate::decision::{self, CheckDecision, CheckDecisionInput, CommitOutcome, MarkerState};
 use crate::failpoints;
 use crate::id::{DatabaseId, TransactionId};
@@ -31,8 +29,6 @@ pub use identity::assign_new_identity;
 pub use list::MarkerList;
 use running_checks::RunningChecks;
 
-/// The most markers that one script reads. A broker sends up to this many checks at once.
-const IDS_PER_SCRIPT: usize = 2048;
 /// How often a checkback is tried if it conflicts with other transactions, for example in a deadlock.
 const CHECK_ATTEMPTS: u32 = 5;
 /// Timeout of one checkback. It includes opening a connection on a busy machine. The broker does not wait for the
@@ -113,7 +109,7 @@ impl MarkerStore {
     pub(crate) async fn open_on(pool: &SdkPool, group: &str, options: MarkerOptions) -> Result<Self, DatabaseError> {
         schema::prepare(pool).await?;
         let database_id = register_group(&pool.with_lock_timeout(schema::LOCK_TIMEOUT), group).await?;
-        let min_fence_age = if is_multi_primary(pool).await? { options.deadline } else { Duration::ZERO };
+        let min_fence_age = if pool.set_up().await?.is_multi_primary { options.deadline } else { Duration::ZERO };
         Ok(Self {
             pool: pool.with_lock_timeout(options.lock_timeout),
             group: group.to_owned(),
@@ -148,39 +144,13 @@ impl MarkerStore {
         &self,
         ids: &[TransactionId],
     ) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
-        let mut found = Vec::new();
-        for batch in ids.chunks(IDS_PER_SCRIPT) {
-            found.extend(match self.pool.engine() {
-                Engine::Postgres => self.states_on_postgres(batch).await?,
-                Engine::Sqlite | Engine::MySql => self.states_in_transaction(batch).await?,
-            });
-        }
+        // The watcher must not wait behind checkbacks.
+        let pool = self.pool.with_high_priority().with_lock_timeout(SdkPool::DEFAULT_LOCK_TIMEOUT);
+        let mut tx = pool.begin(SqlTransactionPurpose::Read).await?;
+        let barrier = pool.barrier(&mut tx).await?;
+        let mut found = tables::marker::select_states(&mut tx, ids).await?;
         found.sort_unstable();
-        Ok(found)
-    }
-
-    async fn states_on_postgres(
-        &self,
-        ids: &[TransactionId],
-    ) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
-        let Some(found) = tables::marker::select_states_on_postgres(&self.pool, ids).await? else {
-            return Ok(Vec::new());
-        };
-        self.pool.barrier_in_epoch(found.epoch).confirm().await?;
-        if has_tombstone(&found.states) && found.database != Some(self.database_id) {
-            return Err(DatabaseError::DatabaseChanged);
-        }
-        Ok(found.states)
-    }
-
-    async fn states_in_transaction(
-        &self,
-        ids: &[TransactionId],
-    ) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
-        let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
-        let barrier = self.pool.barrier(&mut tx).await?;
-        let found = tables::marker::select_states(&mut tx, ids).await?;
-        if has_tombstone(&found) {
+        if found.iter().any(|(_, state)| *state != MarkerState::COMMITTED) {
             self.require_same_database(&mut tx).await?;
         }
         if found.is_empty() {
@@ -303,7 +273,14 @@ impl MarkerStore {
         let input = CheckDecisionInput { row, horizon, born: id.born(), now, known_for, deadline, is_local };
         match decision::decide_check(&input) {
             CheckDecision::Respond(verdict) => Ok(verdict),
-            CheckDecision::Fence if self.fence(id, owner).await? == FenceOutcome::Inserted => Ok(Verdict::Rollback),
+            CheckDecision::Fence if self.fence(id, owner).await? == FenceOutcome::Inserted => {
+                tracing::warn!(
+                    %id, topic = owner.topic, database = %self.database_id,
+                    "a checkback rolls a message back, because its transaction has no marker here. That is expected after a crash or \
+                     a slow transaction. Otherwise check that no copy of the database uses this producer group"
+                );
+                Ok(Verdict::Rollback)
+            }
             CheckDecision::Fence => Ok(decision::decide_after_conflict(self.read_marker(id, owner.group).await?.0)),
         }
     }
@@ -409,22 +386,9 @@ pub(crate) fn commit_outcome(commit: Result<(), SqlCommitError>) -> CommitOutcom
     }
 }
 
-fn has_tombstone(states: &[(TransactionId, MarkerState)]) -> bool {
-    states.iter().any(|(_, state)| *state != MarkerState::COMMITTED)
-}
-
-/// Says whether other nodes take writes too, and share no locks with this one.
-async fn is_multi_primary(pool: &SdkPool) -> Result<bool, DatabaseError> {
-    let sql = "
-        SELECT 1 FROM /*M! information_schema.global_variables */ /*!50700 performance_schema.global_variables */
-        WHERE (variable_name = 'wsrep_on' AND variable_value = 'ON')
-            OR (variable_name = 'group_replication_single_primary_mode' AND variable_value = 'OFF')";
-    Ok(pool.engine() == Engine::MySql && !Query::new(sql).run(&mut pool.reader()).await?.rows.is_empty())
-}
-
 /// Gives the group a horizon and the database a name, before the first marker is written.
 async fn register_group(pool: &SdkPool, group: &str) -> Result<DatabaseId, DatabaseError> {
-    if tables::marker::select(&mut pool.reader(), group, TransactionId::generate()).await?.is_none() {
+    if tables::marker::select_horizon(&mut pool.reader(), group).await?.is_none() {
         tables::marker::raise_horizon(&mut pool.writer(), group, UnixMillis(0)).await?;
     }
     if let Some(id) = tables::identity::select(&mut pool.reader()).await? {

@@ -50,8 +50,8 @@ pub enum BuildError {
     /// A background task has panicked, so this relay has stopped for good.
     #[error(transparent)]
     TaskPanicked(#[from] mq_client::TaskPanicError),
-    /// There is no shard, or the shards have different engines.
-    #[error("a producer needs at least one shard, and all its shards need the same database engine")]
+    /// The list of shards is empty.
+    #[error("a producer needs at least one shard")]
     InvalidShards,
     /// Two shards have one id, so a checkback could look for a marker in the wrong one.
     #[error(

@@ -9,9 +9,9 @@ use super::{
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
-use crate::database::{self, Database, DatabaseError, Engine, Query, SqlCommitError, SqlExecutor};
+use crate::database::{CallerTransaction, Database, DatabaseError, SqlCommitError, SqlExecutor};
 use crate::failpoints::reach;
-use crate::tables::writes;
+use crate::tables::{self, writes::SdkWrites};
 
 impl<D: Database> TxnProducer<D> {
     /// Publishes `messages` if and only if your own transaction commits. `tx` is `&mut` a transaction of sqlx or its
@@ -35,11 +35,8 @@ impl<D: Database> TxnProducer<D> {
     ///
     /// # Errors
     ///
-    /// After an error your rows cannot commit, so pass the error on. On PostgreSQL and SQLite, a rollback to an earlier savepoint
-    /// undoes the failure. On MySQL and MariaDB the transaction is rolled back and its connection is closed, so your own
-    /// rollback reports a connection error.
-    /// * [`TxnError::ForeignKeysOff`]: this connection of SQLite does not allow the SDK to prevent a commit, so your rows
-    ///   can still commit. Every call on such a connection fails.
+    /// Treat an error like that of an INSERT: pass it on, so that your transaction is rolled back. If you commit nevertheless, your
+    /// rows may commit without the messages.
     /// * The errors of [`Transaction::publish`](crate::Transaction::publish).
     /// * [`TxnError::HalfRejected`], [`TxnError::HalfUnknown`], [`TxnError::HalfTimeout`]: no broker stored the half
     ///   message.
@@ -52,20 +49,8 @@ impl<D: Database> TxnProducer<D> {
         mut tx: D::Handle<'_>,
         messages: impl Into<MessageSet>,
     ) -> Result<PublishReceipt, TxnError> {
-        let published = self.publish_on_shard(&mut tx, messages.into()).await;
-        if let Err(error) = &published {
-            tracing::warn!(%error, "publish_in failed, so its transaction must be rolled back");
-            // If this fails, the transaction is aborted or has ended, so it cannot commit either.
-            let _ = tx.run_script(self.pool().engine().prevent_commit()).await;
-        }
-        published
-    }
-
-    async fn publish_on_shard(
-        &self,
-        tx: &mut dyn SqlExecutor,
-        messages: MessageSet,
-    ) -> Result<PublishReceipt, TxnError> {
+        let tx: &mut dyn SqlExecutor = &mut tx;
+        let messages = messages.into();
         // One database needs no query, because the marker's insert verifies it.
         if self.shards.len() == 1 {
             return self.send_and_mark(tx, messages).await;
@@ -75,28 +60,26 @@ impl<D: Database> TxnProducer<D> {
     }
 
     async fn send_and_mark(&self, tx: &mut dyn SqlExecutor, messages: MessageSet) -> Result<PublishReceipt, TxnError> {
+        let tx = &mut CallerTransaction { tx, pool: self.pool() };
         let mut watch = self.shared().watched.reserve();
         let mut publication = Publication::start(self.shared(), messages)?;
-        require_foreign_keys(tx).await.inspect_err(|_| publication.reject())?;
         let linked = order::lock_and_send(tx, self.pool(), self.shared(), slice::from_mut(&mut publication)).await;
         linked.inspect_err(|_| publication.reject())?;
         // The half message comes first, so that a marker never commits without it, whatever the caller does with an error.
         publication.prepare(publication.wait_limit()).await?;
-        // Nothing may wait between this probe and the insert. sea-orm shares a transaction between futures, so a concurrent
+        let mut writes = self.shared().writes();
+        publication.add_to(&mut writes);
+        // Nothing may wait between these checks and the insert. sea-orm shares a transaction between futures, so a concurrent
         // statement could roll it back meanwhile, and the marker would commit by itself.
-        if !database::is_in_transaction(tx).await.map_err(TxnError::Database)? {
-            publication.reject();
-            return Err(TxnError::NoTransaction);
-        }
-        let statements = writes::statements(tx.engine(), publication.write(true).as_slice());
+        require_unchanged(tx, &writes).await.inspect_err(|_| publication.reject())?;
         let (receipt, guard) = publication.finish();
         watch.guard = guard;
-        let inserted = tx.run_script(self.pool().batching().one_request(&statements)).await;
+        let inserted = writes.run(tx).await;
         if let Some(relay) = &self.shared().relay {
             // The relay polls quickly from now on, and so finds the row soon after its commit.
             relay.wake();
         }
-        inserted.map_err(|error| match SqlCommitError::classify(error) {
+        inserted.map_err(|error| match error {
             SqlCommitError::Rejected(DatabaseError::DatabaseChanged) => TxnError::OtherDatabase,
             error => error.into(),
         })?;
@@ -105,15 +88,14 @@ impl<D: Database> TxnProducer<D> {
     }
 }
 
-/// Fails every call on a connection where a rare failure could not prevent the commit, so that the first test shows it.
-async fn require_foreign_keys(tx: &mut dyn SqlExecutor) -> Result<(), TxnError> {
-    if tx.engine() != Engine::Sqlite {
-        return Ok(());
+/// Fails if the transaction has ended, or if another future has published in it with one of the order keys.
+async fn require_unchanged(tx: &mut CallerTransaction<'_>, writes: &SdkWrites<'_>) -> Result<(), TxnError> {
+    if !tx.is_open().await.map_err(TxnError::Database)? {
+        return Err(TxnError::NoTransaction);
     }
-    let query = Query::new("SELECT 1 FROM pragma_foreign_keys WHERE foreign_keys = 1");
-    if query.run(tx).await.map_err(TxnError::Database)?.rows.is_empty() {
-        Err(TxnError::ForeignKeysOff)
-    } else {
-        Ok(())
+    let links = Vec::from_iter(writes.markers.iter().flat_map(|marker| &marker.links));
+    if tx.is_shared() && !tables::order::are_unchanged(tx, writes.group, links).await.map_err(TxnError::Database)? {
+        return Err(TxnError::Database(DatabaseError::OrderKeyChanged));
     }
+    Ok(())
 }

@@ -28,7 +28,7 @@ pub enum CommitError {
 /// then reads what really happened, and the messages follow the rows.
 ///
 /// The cause [`DatabaseError::TransactionEnded`] is different: the transaction had ended before its commit, and rows may be
-/// committed without their messages. A message is published only if its marker was committed before that end.
+/// committed without their messages, which a checkback cancels.
 #[derive(Debug, thiserror::Error)]
 #[error("the transaction is in doubt and may have committed, so look at its rows before a retry: {cause}")]
 pub struct InDoubtError {
@@ -117,12 +117,6 @@ pub enum TxnError {
         /// The number of shards.
         shards: usize,
     },
-    /// [`TxnProducer::publish_in`](crate::TxnProducer::publish_in) got a connection of SQLite that ignores foreign keys.
-    #[error(
-        "publish_in needs PRAGMA foreign_keys=ON to prevent a commit after a failure: keep that default of sqlx, or begin the \
-         transaction with TxnProducer::begin"
-    )]
-    ForeignKeysOff,
     /// A producer with a [custom checker](crate::CustomChecker) got a message in commit order.
     #[error("the commit order comes from a database: build the producer with .database, or leave out in_commit_order")]
     OrderNeedsDatabase,

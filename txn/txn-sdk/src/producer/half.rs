@@ -295,7 +295,8 @@ impl ProducerState {
                 tracing::error!(
                     %id, message_id = %receipt.message_id, topic = %receipt.topic, %error,
                     "the transaction is committed, but its message is NOT published: the broker had parked the half message, or \
-                     an operator had rolled it back. No checkback will come: look with mq explain, then run mq admin txn resume"
+                     an operator had rolled it back. No checkback will come. mq explain shows which: resume a parked one with \
+                     mq admin txn resume, and publish the message again after a rollback"
                 );
             }
             Err(error) if is_too_late(&error) => {

@@ -18,9 +18,8 @@ use crate::clock::timeout;
 use crate::id::TransactionId;
 use crate::outbox;
 use crate::tables::{
-    marker::MarkerGroupAndTopic,
     outbox::OutboxRow,
-    writes::{MarkerInsert, OrderLink, SdkWrite},
+    writes::{MarkerInsert, OrderLink, SdkWrites},
 };
 use crate::trace;
 
@@ -69,8 +68,6 @@ pub(super) struct Publication {
     links: Vec<OrderLink>,
     /// The broker that has the home queues of the ordered messages.
     broker: Option<String>,
-    /// The transaction has written the rows already.
-    is_written: bool,
     stage: PublicationStage,
 }
 
@@ -106,7 +103,7 @@ impl Publication {
         let messages = messages.into_iter().map(|message| message.property(property::SDK_OUTBOX_TRANSACTION, ""));
         let messages = messages.map(trace::with_context).collect();
         let stage = first_stage(shared, id, messages)?;
-        Ok(Self { shared: shared.clone(), id, topic, keys, links: Vec::new(), broker: None, is_written: false, stage })
+        Ok(Self { shared: shared.clone(), id, topic, keys, links: Vec::new(), broker: None, stage })
     }
 
     pub(super) fn id(&self) -> TransactionId {
@@ -135,30 +132,13 @@ impl Publication {
         self.shared.send_timeout.saturating_sub(self.shared.silence(self.broker.as_deref()).duration())
     }
 
-    /// Says whether the transaction can write the marker before its other statements. Order keys are locked last.
-    pub(super) fn can_write_first(&self) -> bool {
-        matches!(self.stage, PublicationStage::Sending(_) | PublicationStage::Stored(_))
-    }
-
-    pub(super) fn set_written(&mut self) {
-        self.is_written = true;
-    }
-
-    /// Returns the row that the transaction still has to write.
-    pub(super) fn write(&self, in_caller_transaction: bool) -> Option<SdkWrite<'_>> {
-        if self.is_written {
-            return None;
-        }
-        let database = self.shared.database_id;
+    /// Adds the row that the transaction has to write.
+    pub(super) fn add_to(&self, writes: &mut SdkWrites<'_>) {
         if let PublicationStage::Row { row, .. } = &self.stage {
-            return Some(SdkWrite::Outbox(row, database));
+            return writes.outbox_rows.push(row.clone());
         }
-        let owner = MarkerGroupAndTopic { group: self.shared.producer.group(), topic: &self.topic };
-        let marker = MarkerInsert { id: self.id, owner, keys: self.keys.as_deref().unwrap_or_default(), database };
-        Some(match self.links.as_slice() {
-            [] => SdkWrite::Marker(marker),
-            links => SdkWrite::OrderedMarker { marker, links, in_caller_transaction },
-        })
+        let keys = self.keys.as_deref().unwrap_or_default().to_owned();
+        writes.markers.push(MarkerInsert { id: self.id, topic: self.topic.clone(), keys, links: self.links.clone() });
     }
 
     /// Waits up to `limit` until a broker has stored the half messages. One that reaches the broker later is rolled back.
@@ -207,6 +187,13 @@ impl Drop for Publication {
         if !matches!(self.stage, PublicationStage::Finished) {
             self.shared.counters.rolled_back.add_one();
         }
+    }
+}
+
+impl ProducerState {
+    /// Returns no rows yet, for this producer's group and database.
+    pub(super) fn writes(&self) -> SdkWrites<'_> {
+        SdkWrites { group: self.producer.group(), database: self.database_id, ..SdkWrites::default() }
     }
 }
 

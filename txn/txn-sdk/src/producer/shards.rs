@@ -118,9 +118,7 @@ impl<D: Database> TxnProducer<D> {
 }
 
 pub(super) fn validate(shards: &[MarkerStore]) -> Result<(), BuildError> {
-    // `publish_in` must be able to prevent a commit before it knows the shard, and that statement depends on the engine.
-    let engine = |index: usize| shards[index].pool().engine();
-    if shards.is_empty() || (1..shards.len()).any(|index| engine(index) != engine(0)) {
+    if shards.is_empty() {
         return Err(BuildError::InvalidShards);
     }
     for (second, shard) in shards.iter().enumerate() {

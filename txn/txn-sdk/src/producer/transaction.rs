@@ -21,12 +21,12 @@ use super::{
     order,
     publication::{MessageSet, Publication, PublishReceipt},
 };
-use crate::database::{Database, DatabaseError, UserTransaction};
+use crate::database::{Database, DatabaseError, SqlCommitError, UserTransaction};
 use crate::decision::CommitOutcome;
 use crate::failpoints::{during, reach};
 use crate::id::TransactionId;
 use crate::marker;
-use crate::tables::writes;
+use crate::tables::writes::SdkWrites;
 
 /// Calls of `publish` in one transaction. Each adds a row to the commit, and a half message that waits for it.
 pub(super) const MAX_PUBLICATIONS: usize = 1000;
@@ -78,7 +78,7 @@ impl<D: Database> TxnProducer<D> {
         self.require_shard()?;
         self.shared().ensure_running()?;
         // The futures of the database are boxed: they would make those of every caller some 10 KiB larger.
-        let work = Box::pin(UserTransaction::begin(self.pool(), &[])).await?;
+        let work = Box::pin(UserTransaction::begin(self.pool())).await.map_err(TxnError::Database)?;
         Ok(self.transaction(work, Vec::new()))
     }
 
@@ -86,6 +86,8 @@ impl<D: Database> TxnProducer<D> {
     /// [`Transaction::publish`], because the half messages travel while the transaction waits for its connection and its
     /// locks. The difference is large on SQLite, and wherever many transactions change one row. Messages in commit order and
     /// rows of the outbox gain nothing, because the commit handles them.
+    ///
+    /// The [deadline](crate::TxnProducerBuilder::deadline) counts from this call.
     ///
     /// # Errors
     ///
@@ -97,18 +99,8 @@ impl<D: Database> TxnProducer<D> {
         if self.shared().silence(None).duration() > SUSPICIOUS_SILENCE {
             publication.prepare(self.shared().send_timeout).await?;
         }
-        let writes_now = publication.can_write_first();
-        let first = if writes_now {
-            writes::statements(self.pool().engine(), publication.write(false).as_slice())
-        } else {
-            Vec::new()
-        };
-        let begun = Box::pin(UserTransaction::begin(self.pool(), &first)).await;
-        let work = begun.inspect_err(|_| publication.reject())?;
-        if writes_now {
-            publication.set_written();
-            reach("txn-marked");
-        }
+        let begun = Box::pin(UserTransaction::begin(self.pool())).await;
+        let work = begun.inspect_err(|_| publication.reject()).map_err(TxnError::Database)?;
         Ok(self.transaction(work, vec![publication]))
     }
 
@@ -197,7 +189,7 @@ impl<D: Database> Transaction<D> {
             return Err(CommitError::RolledBack(TxnError::PublishFailed(error)));
         }
         let Some(shared) = shared.filter(|_| !publications.is_empty()) else {
-            let outcome = marker::commit_outcome(Box::pin(work.commit(&[], crash_points.commit_sent)).await);
+            let outcome = marker::commit_outcome(Box::pin(work.commit(crash_points.commit_sent)).await);
             return to_result(outcome, Vec::new());
         };
         let transaction_ids = publications.iter().map(Publication::id).collect();
@@ -264,7 +256,7 @@ impl PendingCommit {
 
     async fn run(mut self, caller: oneshot::Sender<CommitResult>) {
         let prepared = self.prepare().await;
-        let Self { work, publications, shared, crash_points } = self;
+        let Self { mut work, publications, shared, crash_points } = self;
         if let Err(error) = prepared {
             roll_back(work).await;
             drop(publications);
@@ -272,12 +264,12 @@ impl PendingCommit {
             return;
         }
         reach("txn-after-rows");
-        let writes: Vec<_> = publications.iter().filter_map(|publication| publication.write(false)).collect();
-        let statements = writes::statements(work.pool.engine(), &writes);
-        drop(writes);
+        let mut writes = shared.writes();
+        publications.iter().for_each(|publication| publication.add_to(&mut writes));
         let (receipts, guards): (Vec<_>, Vec<_>) = publications.into_iter().map(Publication::finish).unzip();
         let mut guards: Vec<_> = guards.into_iter().flatten().collect();
-        let outcome = marker::commit_outcome(work.commit(&statements, crash_points.commit_sent).await);
+        let server = write_last(&mut work, writes).await;
+        let outcome = marker::commit_outcome(work.commit_on(server, crash_points.commit_sent).await);
         receipts.iter().for_each(|receipt| shared.count_commit(receipt.transaction_id, &outcome));
         let verdict = outcome.verdict();
         let result = to_result(outcome, receipts);
@@ -308,6 +300,15 @@ impl PendingCommit {
             verdicts.await;
         }
     }
+}
+
+/// Writes the last rows of a transaction, and returns the name of its server.
+async fn write_last(work: &mut UserTransaction, writes: SdkWrites<'_>) -> Result<String, SqlCommitError> {
+    // Outside of the transaction, the rows would commit by themselves.
+    work.release_guard().await?;
+    let server = writes.run(&mut work.tx).await?;
+    reach("txn-marked");
+    Ok(server)
 }
 
 fn to_result(outcome: CommitOutcome<DatabaseError>, receipts: Vec<PublishReceipt>) -> CommitResult {

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::half::UncommittedMessageGuard;
 use crate::clock;
-use crate::database::{DatabaseError, with_timeout};
+use crate::database::DatabaseError;
 use crate::decision;
 use crate::failpoints::reach;
 use crate::id::TransactionId;
@@ -271,7 +271,7 @@ impl MarkerWatcher {
         if due.is_empty() {
             return Ok(());
         }
-        for (id, state) in with_timeout(self.markers.confirmed_states(&due)).await? {
+        for (id, state) in self.markers.confirmed_states(&due).await? {
             if let Some(guard) = self.list.remove(id) {
                 settle(guard, decision::verdict_for(state)).await;
             }
@@ -295,7 +295,7 @@ impl MarkerWatcher {
             return;
         }
         let owner = MarkerGroupAndTopic { group: self.markers.group(), topic: &topic };
-        match with_timeout(self.markers.fence(id, owner)).await {
+        match self.markers.fence(id, owner).await {
             Ok(FenceOutcome::Inserted | FenceOutcome::NotInserted) => {}
             Ok(FenceOutcome::BeforeHorizon) => self.leave_to_checkback(id).await,
             Err(error) if !(error.is_lock_timeout() || error.is_conflict() || error.is_outage()) => {

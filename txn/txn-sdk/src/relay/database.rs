@@ -11,7 +11,7 @@ use super::RelayDatabaseOptions;
 use super::group::GroupClient;
 use super::table::{DatabaseTable, Health};
 use crate::consumer::InboxCleaner;
-use crate::database::{DatabaseError, SdkPool, with_timeout};
+use crate::database::{DatabaseError, SdkPool};
 use crate::id::DatabaseId;
 use crate::marker::{MarkerOptions, MarkerStore};
 use crate::producer::{DEFAULT_SEND_TIMEOUT, OutboxRelay, ProducerParts, ProducerState, RelayHandle, wrap_client};
@@ -84,7 +84,7 @@ impl DatabaseTask {
         F: Future<Output = Result<T, DatabaseError>>,
     {
         loop {
-            match with_timeout(Box::pin(attempt())).await {
+            match Box::pin(attempt()).await {
                 Err(error) if error.is_outage() => {
                     tracing::warn!(%error, "the database is unavailable; the relay waits for it");
                     self.table.set_health(self.index, Health::Unavailable(error.to_string()));
@@ -170,7 +170,7 @@ impl DatabaseTask {
     }
 
     async fn has_new_identity(&self, old: DatabaseId) -> bool {
-        let found = with_timeout(identity::select(&mut self.pool.reader())).await;
+        let found = identity::select(&mut self.pool.reader()).await;
         found.is_ok_and(|id| id.is_some_and(|id| id.has_same_origin(old)))
     }
 }

@@ -28,7 +28,7 @@ use table::{DatabaseEntry, DatabaseTable};
 
 /// The producer group of a row that names none.
 pub const DEFAULT_GROUP: &str = "default";
-/// The connections that all databases share by default, beside one for each.
+/// The default limit has this many connections beside one for each database.
 const SPARE_CONNECTIONS: usize = 4;
 /// How long a stopping relay waits for its last batches and for the release of its leases.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,8 +40,8 @@ pub struct RelayOptions {
     pub name_servers: String,
     /// The credentials and the TLS options. `None`: [`SecurityOptions::from_env`]. The user needs Pub on each topic.
     pub security: Option<SecurityOptions>,
-    /// The limit for all databases together. With fewer connections than databases, they take turns. `None`: one for each
-    /// database, and four more.
+    /// The limit for all databases together. Each gets an equal share of at most four, and they take turns with the
+    /// rest. `None`: the number of databases plus four.
     pub max_connections: Option<usize>,
 }
 
@@ -132,7 +132,7 @@ impl TxnRelay {
     }
 
     /// Starts a relay for several databases without waiting for any. It keeps trying a database that fails, and a broker that
-    /// denies it. It keeps one connection to an idle database, and at most three to a busy one. Call it inside a runtime of tokio.
+    /// denies it. Call it inside a runtime of tokio.
     ///
     /// # Errors
     ///
@@ -157,7 +157,7 @@ impl TxnRelay {
             tokio::spawn(stopped.clone().run_until_cancelled_owned(connecting));
         }
         let connections = max_connections.unwrap_or(databases.len() + SPARE_CONNECTIONS);
-        let limit = Arc::new(ConnectionLimit::new(connections, databases.len()));
+        let limit = ConnectionLimit::new(connections, databases.len());
         for (index, RelayDatabase { pool, options, on_outage }) in databases.into_iter().enumerate() {
             // A span of this level names the database at every log level.
             let span = tracing::error_span!("relay", database = %options.name);

@@ -18,8 +18,8 @@ use tokio::task::{unconstrained, yield_now};
 
 use super::StepFuture;
 use crate::database::{
-    ConnectionLease, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Session,
-    SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlRequest, SqlTransaction, SqlTransactionPurpose,
+    ConnectionLease, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Query, Session,
+    SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlTransaction, SqlTransactionPurpose,
 };
 
 /// What a service's transaction is about to do, or has done.
@@ -225,8 +225,8 @@ impl<D: Database> SqlExecutor for &mut ObservedTx<D> {
         self.session.engine()
     }
 
-    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
-        (**self).run(request)
+    fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
+        (**self).run(query)
     }
 }
 
@@ -235,25 +235,21 @@ impl<D: Database> SqlExecutor for ObservedTx<D> {
         self.session.engine()
     }
 
-    fn run<'r>(&'r mut self, request: SqlRequest<'r>) -> SqlFuture<'r, SqlOutput> {
-        let step = match &request {
-            SqlRequest::Script(sql) if sql.contains("DELETE FROM checkback_outbox WHERE") => {
-                self.is_observed = true;
-                Some(TransactionStep::OutboxDelete)
+    fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
+        let step = match query.name {
+            "delete_outbox_rows" => Some(TransactionStep::OutboxDelete),
+            "insert_marker" | "insert_markers" | "insert_ordered_markers" | "insert_outbox_row" => {
+                Some(TransactionStep::Marker)
             }
-            SqlRequest::Script(sql) => {
-                let publishes = sql.contains("checkback_marker") || sql.contains("INSERT INTO checkback_outbox (");
-                publishes.then_some(TransactionStep::Marker)
-            }
-            SqlRequest::Statement(sql, _) => {
-                sql.contains("INSERT INTO checkback_inbox (").then_some(TransactionStep::InboxRow)
-            }
+            "insert_inbox_rows" => Some(TransactionStep::InboxRow),
+            _ => None,
         };
+        self.is_observed |= step == Some(TransactionStep::OutboxDelete);
         Box::pin(async move {
             if let Some(step) = step {
                 self.before(step).await?;
             }
-            let output = run_to_completion(self.slot.lock().as_mut().ok_or_else(injected_error)?.run(request))?;
+            let output = run_to_completion(self.slot.lock().as_mut().ok_or_else(injected_error)?.run(query))?;
             if let Some(step) = step {
                 self.after(step).await?;
             }

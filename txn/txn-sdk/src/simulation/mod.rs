@@ -19,8 +19,9 @@ use crate::producer::simulated_transport::Producer;
 pub use crate::producer::simulated_transport::{SimulatedBroker, StepFuture};
 use crate::producer::{MarkerWatcher, OutboxRelay, Transaction, TxnError, TxnProducer};
 use crate::tables::{
+    identity,
     marker::MarkerGroupAndTopic,
-    writes::{self, MarkerInsert, SdkWrite},
+    writes::{MarkerInsert, SdkWrites},
 };
 pub use database::{
     InjectedFailure, ObservedDatabase, ObservedTx, StepObserver, TransactionStep, is_beginning_transaction,
@@ -37,9 +38,17 @@ pub async fn begin<D: Database>(
     marker: Option<(TransactionId, MarkerGroupAndTopic<'_>)>,
 ) -> Result<Transaction<D>, TxnError> {
     let pool = SdkPool::new(database).map_err(TxnError::Database)?;
-    let marker = marker.map(|(id, owner)| MarkerInsert { id, owner, keys: "", database: None });
-    let first = writes::statements(pool.engine(), marker.map(SdkWrite::Marker).as_slice());
-    Ok(Transaction::for_handler(Box::pin(UserTransaction::begin(&pool, &first)).await?, None))
+    let mut work = Box::pin(UserTransaction::begin(&pool)).await.map_err(TxnError::Database)?;
+    if let Some((id, owner)) = marker {
+        let database = identity::select(&mut pool.reader()).await.map_err(TxnError::Database)?;
+        let markers = vec![MarkerInsert { id, topic: owner.topic.to_owned(), keys: String::new(), links: Vec::new() }];
+        let writes = SdkWrites { group: owner.group, database, markers, ..SdkWrites::default() };
+        if let Err(error) = writes.run(&mut work.tx).await {
+            let _ = work.rollback().await;
+            return Err(error.into());
+        }
+    }
+    Ok(Transaction::for_handler(work, None))
 }
 
 /// Returns the cleaner of these markers, whose rounds the caller runs.

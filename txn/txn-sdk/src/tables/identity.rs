@@ -4,18 +4,15 @@ use crate::database::{DatabaseError, Query, SqlExecutor};
 use crate::id::DatabaseId;
 
 pub(crate) async fn select(tx: &mut dyn SqlExecutor) -> Result<Option<DatabaseId>, DatabaseError> {
-    // In a transaction that the caller has begun, Pgpool-II might ask a standby.
-    let query = Query::new("/*NO LOAD BALANCE*/ SELECT id FROM checkback_database");
-    let Some(row) = query.run(tx).await?.rows.pop() else { return Ok(None) };
+    let Some(row) = Query::new("select_identity").run(tx).await?.rows.pop() else { return Ok(None) };
     Ok(DatabaseId::from_slice(&row.bytes("id")?))
 }
 
 /// Stores the id, unless the database has one.
 pub(crate) async fn insert(tx: &mut dyn SqlExecutor, id: DatabaseId) -> Result<(), DatabaseError> {
-    let sql = format!("INSERT INTO checkback_database (one, id) VALUES (1, ?) {}", tx.engine().on_conflict_skip("one"));
-    Query::new(sql).bytes(id.as_bytes()).insert(tx).await.map(drop)
+    Query::new("insert_identity").bind("id", id.as_bytes()).run(tx).await.map(drop)
 }
 
 pub(crate) async fn delete(tx: &mut dyn SqlExecutor) -> Result<(), DatabaseError> {
-    Query::new("DELETE FROM checkback_database WHERE one = 1").run(tx).await.map(drop)
+    Query::new("delete_identity").run(tx).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! The SDK's tables, with one function for each query. Knows no broker, and decides nothing.
+//! The SDK's tables, with one function for each query. The SQL is in `database/statements`. Knows no broker, and decides nothing.
 
 pub(crate) mod direct_topic;
 pub(crate) mod expiry;
@@ -25,15 +25,4 @@ impl GroupId {
 fn name_hash(name: &[u8]) -> i64 {
     let digest = Sha256::digest(name);
     u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]).into()
-}
-
-/// Splits rows into batches of 32, 16, 8 … 1. With only six sizes, each connection keeps all statements prepared.
-fn batches<T>(mut rows: &[T]) -> Vec<&[T]> {
-    let mut batches = Vec::new();
-    while !rows.is_empty() {
-        let (batch, rest) = rows.split_at(32.min(1 << rows.len().ilog2()));
-        batches.push(batch);
-        rows = rest;
-    }
-    batches
 }

@@ -6,13 +6,11 @@ use std::{
 };
 
 use super::GroupId;
-use super::expiry::{AgeColumn, ExpiringRows, HOUR_MS};
+use super::expiry::HOUR_MS;
+use super::writes::OrderLink;
 use crate::clock;
-use crate::database::{
-    DatabaseError, Engine, Query, SdkPool, SqlExecutor, SqlOutput, SqlTransactionPurpose, require_primary,
-};
+use crate::database::{DatabaseError, Query, SdkPool, SqlExecutor, SqlTransactionPurpose, require_primary};
 
-pub(super) const PRIMARY_KEY: &str = "group_id, topic, order_key";
 /// A creation waits only if another transaction has inserted the same key meanwhile.
 const CREATE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,27 +35,31 @@ pub(crate) struct OrderRows {
     pub(crate) unlisted_topics: BTreeSet<String>,
 }
 
-/// With `innodb_snapshot_isolation`, MariaDB rejects a lock on a row that has changed since the snapshot. An order key needs the
-/// latest row. The user's statements keep the check. MySQL, and MariaDB before 10.11.8, skip the comment.
-pub(super) fn without_snapshot_check(engine: Engine, sql: &str) -> String {
-    let prefix =
-        if engine == Engine::MySql { "/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ " } else { "" };
-    format!("{prefix}{sql}")
-}
-
-/// Locks the rows of distinct `keys` in their order, until `tx` ends.
+/// Locks the rows of distinct `keys` in their order, until `tx` ends. It creates those that are missing.
 pub(crate) async fn lock(tx: &mut dyn SqlExecutor, group: &str, keys: &[OrderKey]) -> Result<OrderRows, DatabaseError> {
     let mut locked = OrderRows::default();
-    for batch in super::batches(keys) {
-        if tx.engine() == Engine::MySql {
-            upsert(tx, group, batch).await?;
-            // Without FOR UPDATE it would read the transaction's snapshot, which may be older than the lock.
-            locked.add(select(tx, group, batch, "FOR UPDATE").await?)?;
-        } else {
-            locked.add(upsert(tx, group, batch).await?)?;
-        }
+    if !keys.is_empty() {
+        locked.add(tx, "lock_order_keys", group, keys).await?;
+        // MySQL's insert cannot return the rows.
+        locked.add(tx, "select_locked_order_keys", group, keys).await?;
     }
     if keys.iter().all(|key| locked.rows.contains_key(key)) { Ok(locked) } else { Err(sqlx::Error::RowNotFound.into()) }
+}
+
+/// Locks the keys of `links`, and says whether each still has the predecessor that its first link names.
+pub(crate) async fn are_unchanged(
+    tx: &mut dyn SqlExecutor,
+    group: &str,
+    links: Vec<&OrderLink>,
+) -> Result<bool, DatabaseError> {
+    let mut predecessors = BTreeMap::new();
+    for link in links {
+        let predecessor = link.predecessor.map(|id| id.as_bytes().to_vec());
+        predecessors.entry(link.key.clone()).or_insert(predecessor.unwrap_or_default());
+    }
+    let keys = Vec::from_iter(predecessors.keys().cloned());
+    let locked = lock(tx, group, &keys).await?;
+    Ok(predecessors.iter().all(|(key, predecessor)| locked.rows[key].last_tx_id == *predecessor))
 }
 
 /// Commits empty rows for new keys on MySQL. When InnoDB rolls an insert back, each transaction that waits for the row gets a
@@ -70,75 +72,33 @@ pub(crate) async fn create_missing(
 ) -> Result<BTreeSet<String>, DatabaseError> {
     let mut tx = pool.with_lock_timeout(CREATE_LOCK_TIMEOUT).begin(SqlTransactionPurpose::UrgentWrite).await?;
     let mut found = OrderRows::default();
-    for batch in super::batches(keys) {
-        found.add(select(&mut tx, group, batch, "").await?)?;
-    }
+    found.add(&mut tx, "select_order_keys", group, keys).await?;
     let missing: Vec<_> = keys.iter().filter(|key| !found.rows.contains_key(key)).cloned().collect();
     if !missing.is_empty() {
-        require_primary(&mut tx).await?;
+        require_primary(&mut *tx).await?;
         found.unlisted_topics.extend(lock(&mut tx, group, &missing).await?.unlisted_topics);
     }
     tx.commit().await?;
     Ok(found.unlisted_topics)
 }
 
-/// Returns the columns that [`OrderRows::add`] reads.
-fn columns(engine: Engine, group: &str) -> String {
-    format!(
-        "topic, order_key, last_tx_id, home, (SELECT count(*) FROM checkback_direct_topic d
-            WHERE d.producer_group = {} AND {} = checkback_order.topic) AS listed",
-        engine.text_literal(group),
-        engine.to_bytes("d.topic")
-    )
-}
-
-/// Inserts or locks the rows. MySQL cannot return them.
-async fn upsert(tx: &mut dyn SqlExecutor, group: &str, keys: &[OrderKey]) -> Result<SqlOutput, DatabaseError> {
-    let columns = columns(tx.engine(), group);
-    let update = match tx.engine() {
-        Engine::Sqlite => format!(
-            "pending_tx_id = NULL,
-            last_tx_id = coalesce((SELECT tx_id FROM checkback_marker WHERE tx_id = pending_tx_id AND state = 1), last_tx_id)
-            RETURNING {columns}"
-        ),
-        Engine::MySql => "home = home".to_owned(),
-        Engine::Postgres => format!("home = checkback_order.home RETURNING {columns}"),
-    };
-    let sql = format!(
-        "INSERT INTO checkback_order ({PRIMARY_KEY}, updated_hour) VALUES {} {} {update}",
-        vec!["(?, ?, ?, ?)"; keys.len()].join(", "),
-        tx.engine().on_conflict_update(PRIMARY_KEY)
-    );
-    let mut query = Query::new(without_snapshot_check(tx.engine(), &sql));
-    let GroupId(group_id) = GroupId::of(group);
-    for OrderKey { topic, key } in keys {
-        query = query.number(group_id).bytes(topic).bytes(key).number(clock::now().0 / HOUR_MS);
-    }
-    query.run(tx).await
-}
-
-/// Names each row by its whole primary key. For a list of keys, MySQL might scan and lock the table.
-async fn select(
-    tx: &mut dyn SqlExecutor,
-    group: &str,
-    keys: &[OrderKey],
-    locking_clause: &str,
-) -> Result<SqlOutput, DatabaseError> {
-    let select = format!(
-        "(SELECT {} FROM checkback_order WHERE group_id = ? AND topic = ? AND order_key = ? {locking_clause})",
-        columns(tx.engine(), group)
-    );
-    let mut query = Query::new(without_snapshot_check(tx.engine(), &vec![select; keys.len()].join(" UNION ALL ")));
-    let GroupId(group_id) = GroupId::of(group);
-    for OrderKey { topic, key } in keys {
-        query = query.number(group_id).bytes(topic).bytes(key);
-    }
-    query.run(tx).await
-}
-
 impl OrderRows {
-    fn add(&mut self, output: SqlOutput) -> Result<(), DatabaseError> {
-        for row in output.rows {
+    /// Runs a statement about `keys`, and adds the rows that it returns.
+    async fn add(
+        &mut self,
+        tx: &mut dyn SqlExecutor,
+        statement: &'static str,
+        group: &str,
+        keys: &[OrderKey],
+    ) -> Result<(), DatabaseError> {
+        let query = Query::new(statement)
+            .bind("group", group)
+            .bind("group_id", GroupId::of(group).0)
+            .bind("topic", Vec::from_iter(keys.iter().map(|key| key.topic.as_bytes())))
+            .bind("order_key", Vec::from_iter(keys.iter().map(|key| key.key.as_bytes())))
+            .bind("is_borrowed", i64::from(tx.is_borrowed()))
+            .bind("hour", clock::now().0 / HOUR_MS);
+        for row in query.run(tx).await?.rows {
             let key = OrderKey { topic: row.lossy_text("topic")?, key: row.lossy_text("order_key")? };
             if row.number("listed")? == 0 {
                 self.unlisted_topics.insert(key.topic.clone());
@@ -146,16 +106,5 @@ impl OrderRows {
             self.rows.insert(key, OrderRow { last_tx_id: row.bytes("last_tx_id")?, home: row.bytes("home")? });
         }
         Ok(())
-    }
-}
-
-pub(crate) fn expiring(group: &str) -> ExpiringRows {
-    ExpiringRows {
-        table: "checkback_order",
-        primary_key: PRIMARY_KEY,
-        index: Some("checkback_order_age"),
-        index_prefix: None,
-        age: AgeColumn::UpdatedHour,
-        filter: format!("group_id = {}", GroupId::of(group).0),
     }
 }

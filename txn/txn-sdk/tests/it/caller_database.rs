@@ -2,7 +2,7 @@
 //! One trait covers both libraries, so that a test is written once.
 
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, TransactionTrait};
-use txn_sdk::{Message, PublishReceipt, TxnError, TxnProducer};
+use txn_sdk::{Message, MessageSet, PublishReceipt, TxnError, TxnProducer};
 
 use crate::databases::TestDatabase;
 
@@ -22,8 +22,27 @@ pub(crate) trait CallerDatabase: TestDatabase {
 
 pub(crate) trait CallerTransaction<D: TestDatabase> {
     async fn run(&mut self, sql: &'static str) -> Result<(), String>;
-    async fn publish(&mut self, txn: &TxnProducer<D>, message: Message) -> Result<PublishReceipt, TxnError>;
+    async fn publish(
+        &mut self,
+        txn: &TxnProducer<D>,
+        messages: impl Into<MessageSet>,
+    ) -> Result<PublishReceipt, TxnError>;
     async fn end(self, end: TransactionEnd) -> Result<(), String>;
+}
+
+/// Runs `sql`, publishes, and shuts the producer down before the transaction ends. So only a checkback can settle the messages.
+pub(crate) async fn leave_to_checkback<D: CallerDatabase>(
+    pool: &D,
+    txn: TxnProducer<D>,
+    sql: &'static str,
+    messages: impl Into<MessageSet>,
+    end: TransactionEnd,
+) {
+    let mut tx = pool.begin_as_caller().await;
+    tx.run(sql).await.unwrap();
+    tx.publish(&txn, messages).await.unwrap();
+    txn.shutdown().await;
+    tx.end(end).await.unwrap();
 }
 
 /// A pool of sqlx. Unlike sea-orm, it hands out connections that have no transaction.
@@ -53,9 +72,9 @@ macro_rules! sqlx_caller {
             async fn publish(
                 &mut self,
                 txn: &TxnProducer<sqlx::Pool<$driver>>,
-                message: Message,
+                messages: impl Into<MessageSet>,
             ) -> Result<PublishReceipt, TxnError> {
-                txn.publish_in(self, message).await
+                txn.publish_in(self, messages).await
             }
 
             async fn end(self, end: TransactionEnd) -> Result<(), String> {
@@ -101,9 +120,9 @@ impl CallerTransaction<DatabaseConnection> for DatabaseTransaction {
     async fn publish(
         &mut self,
         txn: &TxnProducer<DatabaseConnection>,
-        message: Message,
+        messages: impl Into<MessageSet>,
     ) -> Result<PublishReceipt, TxnError> {
-        txn.publish_in(&*self, message).await
+        txn.publish_in(&*self, messages).await
     }
 
     async fn end(self, end: TransactionEnd) -> Result<(), String> {

@@ -47,7 +47,7 @@ on_all_databases_and_libraries!(
     a_half_message_that_is_not_acknowledged_gets_no_marker,
     the_outbox_keeps_committed_messages_while_the_broker_is_down,
     a_cancelled_publish_follows_its_marker,
-    a_failed_publish_fails_only_its_own_transaction,
+    a_failed_publish_leaves_the_transaction_to_its_caller,
     shutdown_sends_the_verdicts_of_ended_transactions,
     shutdown_leaves_an_open_transaction_to_a_checkback,
 );
@@ -212,19 +212,22 @@ async fn a_transaction_that_a_statement_has_ended_is_rejected<D: CallerDatabase>
     assert_eq!((broker.ends(0).await, file.count(MARKERS).await), (vec![Verdict::Rollback], 0));
 }
 
+/// The caller ignores the error, and commits.
 async fn a_transaction_on_another_database_is_rejected<D: CallerDatabase>(engine: DatabaseEngine) {
-    let (broker, _file, _pool, txn) = set_up::<D>(engine).await;
-    let other = ScratchDatabase::with_orders(engine).await;
-    let other_pool = other.open::<D>().await;
-    // It has the SDK's tables, too.
-    MarkerStore::open(other_pool.clone(), "order-service", MarkerOptions::default()).await.unwrap();
-    let mut tx = begin_order(&other_pool).await;
-    let error = tx.publish(&txn, message("a")).await.unwrap_err();
-    assert!(matches!(error, TxnError::OtherDatabase), "{error:?}");
-    // PostgreSQL reports success for the COMMIT of an aborted transaction.
-    let _ = tx.end(TransactionEnd::Commit).await;
-    assert_eq!(other.orders().await, 0);
-    assert_eq!((broker.ends(0).await, other.count(MARKERS).await), (vec![Verdict::Rollback], 0));
+    let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
+    broker.offer("predecessors");
+    let pool = file.open::<D>().await;
+    let txn = producer(&broker, pool.clone(), LONG).await;
+    file.run("DELETE FROM checkback_database").await;
+    MarkerStore::open(pool.clone(), "order-service", MarkerOptions::default()).await.unwrap();
+    for message in [message("plain"), message("ordered").in_commit_order("k")] {
+        let mut tx = begin_order(&pool).await;
+        let error = tx.publish(&txn, message).await.unwrap_err();
+        assert!(matches!(error, TxnError::OtherDatabase), "{error:?}");
+        tx.end(TransactionEnd::Commit).await.unwrap();
+    }
+    let linked_keys = file.count("SELECT count(*) FROM checkback_order WHERE length(last_tx_id) > 0").await;
+    assert_eq!((file.count(MARKERS).await, linked_keys, broker.published().len()), (0, 0, 0));
 }
 
 async fn an_open_transaction_does_not_use_up_its_checks<D: CallerDatabase>(engine: DatabaseEngine) {
@@ -264,40 +267,20 @@ async fn a_half_message_that_is_not_acknowledged_gets_no_marker<D: CallerDatabas
     broker.on_send(SendBehavior::StoreAndRespond(response::FLUSH_DISK_TIMEOUT));
     let error = tx.publish(&txn, message("not-flushed")).await.unwrap_err();
     assert!(matches!(error, TxnError::HalfUnknown(_)), "{error:?}");
-    // The caller ignores both errors, and goes on.
-    let _ = tx.run(INSERT_ORDER).await;
-    let error = tx.end(TransactionEnd::Commit).await.unwrap_err();
-    assert!(engine != DatabaseEngine::Postgres || error.contains("a publish has failed"), "{error}");
-    assert_eq!((file.orders().await, file.count(MARKERS).await), (0, 0));
+    // The caller ignores both errors.
+    tx.end(TransactionEnd::Commit).await.unwrap();
+    assert_eq!(file.count(MARKERS).await, 0);
     assert_eq!(broker.settle(0).await, Verdict::Rollback);
 }
 
-async fn a_failed_publish_fails_only_its_own_transaction<D: CallerDatabase>(engine: DatabaseEngine) {
-    let (_broker, file, _pool, txn) = set_up::<D>(engine).await;
-    let keeps_savepoints = matches!(engine, DatabaseEngine::Sqlite | DatabaseEngine::Postgres);
-    for case @ (undoes_savepoint, commits) in [(false, false), (true, keeps_savepoints)] {
-        file.run("DELETE FROM orders").await;
-        let pool = file.open_as::<D>(TestPoolOptions { connections: 1, on_connect: None }).await;
+async fn a_failed_publish_leaves_the_transaction_to_its_caller<D: CallerDatabase>(engine: DatabaseEngine) {
+    let (_broker, file, pool, txn) = set_up::<D>(engine).await;
+    for (end, orders) in [(TransactionEnd::Rollback, 0), (TransactionEnd::Commit, 1)] {
         let mut tx = begin_order(&pool).await;
-        tx.run("SAVEPOINT attempt").await.unwrap();
         tx.publish(&txn, Message::new("UNKNOWN", "{}")).await.unwrap_err();
-        if undoes_savepoint {
-            let _ = tx.run("ROLLBACK TO SAVEPOINT attempt").await;
-        }
-        assert_eq!(tx.end(TransactionEnd::Commit).await.is_ok(), commits, "{case:?}");
-        pay(&pool, &txn, "rolled-back", TransactionEnd::Rollback).await;
-        pay(&pool, &txn, "committed", TransactionEnd::Commit).await;
-        assert_eq!(file.orders().await, i64::from(commits) + 1, "{case:?}");
+        tx.end(end).await.unwrap();
+        assert_eq!(file.orders().await, orders, "{end:?}");
     }
-}
-
-#[tokio::test]
-async fn sqlite_without_foreign_keys_is_rejected() {
-    let (_broker, file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
-    let options = TestPoolOptions { connections: 1, on_connect: Some("PRAGMA foreign_keys = OFF") };
-    let mut tx = begin_order(&file.open_as::<SqlitePool>(options).await).await;
-    let error = tx.publish(&txn, message("a")).await.unwrap_err();
-    assert!(matches!(error, TxnError::ForeignKeysOff), "{error:?}");
 }
 
 async fn the_outbox_keeps_committed_messages_while_the_broker_is_down<D: CallerDatabase>(engine: DatabaseEngine) {
@@ -315,8 +298,11 @@ async fn the_outbox_keeps_committed_messages_while_the_broker_is_down<D: CallerD
 }
 
 async fn a_cancelled_publish_follows_its_marker<D: CallerDatabase>(engine: DatabaseEngine) {
-    let (broker, file, pool, txn) = set_up::<D>(engine).await;
-    let mut attempts = Vec::new();
+    let (broker, file, _pool, txn) = set_up::<D>(engine).await;
+    // The first call prepares the statements. On MySQL, sqlx loses a connection if that is cancelled.
+    let pool = file.open_as::<D>(TestPoolOptions { connections: 1, on_connect: None }).await;
+    pay(&pool, &txn, "first", TransactionEnd::Commit).await;
+    let mut attempts = vec![Verdict::Commit];
     for end in [TransactionEnd::Commit, TransactionEnd::Rollback] {
         // The first poll starts the half message, so each attempt has one.
         for polls in 1.. {

@@ -16,7 +16,10 @@ use txn_sdk::{
 use crate::{
     caller_database::{CallerDatabase, CallerTransaction, TransactionEnd},
     cancellation::dropped_after,
-    databases::{DatabaseEngine, Isolation, ScratchDatabase, TestDatabase, on_all_databases, on_database_servers},
+    databases::{
+        DatabaseEngine, Isolation, ScratchDatabase, TestDatabase, TestPoolOptions, on_all_databases,
+        on_database_servers,
+    },
     fake_broker::{EndBehavior, FakeBroker, SendBehavior, StoredHalf},
     inbox::paid,
     producer::{LONG, pay, producer, sample},
@@ -25,6 +28,7 @@ use crate::{
 on_all_databases!(
     all_ways_to_publish_continue_one_chain,
     a_message_that_did_not_commit_is_no_predecessor,
+    a_cancelled_publish_is_a_predecessor_if_its_marker_commits,
     concurrent_commits_have_different_predecessors,
     keys_are_compared_by_their_bytes,
     each_key_of_a_large_commit_continues_its_own_chain,
@@ -82,7 +86,8 @@ async fn a_message_that_did_not_commit_is_no_predecessor<D: CallerDatabase>(engi
     pay(&txn, ordered("first", "k")).await.unwrap();
 
     let mut tx = txn.begin_with(ordered("ended", "k")).await.unwrap();
-    D::run(&mut tx, "ROLLBACK").await.unwrap();
+    let end = if engine == DatabaseEngine::Postgres { "SELECT 1 / 0" } else { "ROLLBACK" };
+    let _swallowed = D::run(&mut tx, end).await;
     tx.commit().await.unwrap_err();
 
     let mut tx = pool.begin_as_caller().await;
@@ -91,7 +96,7 @@ async fn a_message_that_did_not_commit_is_no_predecessor<D: CallerDatabase>(engi
     tx.run("ROLLBACK TO SAVEPOINT attempt").await.unwrap();
     broker.on_send(SendBehavior::StoreAndRespond(response::FLUSH_DISK_TIMEOUT));
     tx.publish(&txn, ordered("ignored-error", "k")).await.unwrap_err();
-    tx.end(TransactionEnd::Commit).await.unwrap_err();
+    tx.end(TransactionEnd::Commit).await.unwrap();
     pay(&txn, ordered("unacknowledged", "k")).await.unwrap_err();
 
     broker.on_send(SendBehavior::Store);
@@ -198,9 +203,13 @@ async fn concurrent_calls_in_one_transaction_do_not_fork_the_chain(engine: Datab
     assert!(matches!(error, TxnError::Database(DatabaseError::OrderKeyChanged)), "{error:?}");
 }
 
-#[tokio::test]
-async fn a_cancelled_publish_is_a_predecessor_if_its_marker_commits() {
-    let (broker, file, pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
+async fn a_cancelled_publish_is_a_predecessor_if_its_marker_commits<D: CallerDatabase>(engine: DatabaseEngine) {
+    let (broker, file, _pool, txn) = set_up::<D>(engine).await;
+    // The first call prepares the statements, so that the others are cancelled while they run.
+    let pool = file.open_as::<D>(TestPoolOptions { connections: 1, on_connect: None }).await;
+    let mut tx = pool.begin_as_caller().await;
+    tx.publish(&txn, ordered("first", "k")).await.unwrap();
+    tx.end(TransactionEnd::Commit).await.unwrap();
     for polls in 1.. {
         let mut tx = pool.begin_as_caller().await;
         let is_done = dropped_after(polls, async { tx.publish(&txn, ordered("any", "k")).await.unwrap() }).await;
@@ -209,8 +218,10 @@ async fn a_cancelled_publish_is_a_predecessor_if_its_marker_commits() {
             break;
         }
     }
-    // This is the row after a call that stopped right behind its marker.
-    file.run("UPDATE checkback_order SET last_tx_id = x''").await;
+    if engine != DatabaseEngine::Postgres {
+        // This is the row after a call that stopped right behind its marker.
+        file.run("UPDATE checkback_order SET pending_tx_id = last_tx_id, last_tx_id = x''").await;
+    }
     pay(&txn, ordered("last", "k")).await.unwrap();
     assert_eq!(chain(&broker).len() as i64, file.count("SELECT count(*) FROM checkback_marker WHERE state = 1").await);
 }

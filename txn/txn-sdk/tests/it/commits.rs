@@ -11,16 +11,20 @@ use crate::{
 };
 
 on_all_databases!(
-    an_unknown_commit_is_in_doubt_until_the_checkback,
+    a_transaction_that_a_statement_has_ended_is_in_doubt_and_publishes_nothing,
     rejected_commit_is_an_error_without_rows,
     a_connection_that_dies_in_the_commit_leaves_it_in_doubt,
     a_swallowed_error_never_publishes_without_rows,
 );
 
-/// The commit fails for real: the transaction was ended behind the SDK's back, once each way. Neither the driver nor the
-/// SDK can know which way it went, and the pool's only connection must be usable afterwards.
-async fn an_unknown_commit_is_in_doubt_until_the_checkback<D: TestDatabase>(engine: DatabaseEngine) {
-    for (behind_our_back, orders, verdict) in [("COMMIT", 1, Verdict::Commit), ("ROLLBACK", 0, Verdict::Rollback)] {
+/// The SDK cannot know whether the rows were committed. The pool's only connection must be usable afterwards.
+async fn a_transaction_that_a_statement_has_ended_is_in_doubt_and_publishes_nothing<D: TestDatabase>(
+    engine: DatabaseEngine,
+) {
+    if engine == DatabaseEngine::Postgres {
+        return; // never ends a transaction by itself, so it has no guard
+    }
+    for (behind_our_back, orders) in [("COMMIT", 1), ("ROLLBACK", 0)] {
         let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
         let database = file.open_as(TestPoolOptions { connections: 1, on_connect: None }).await;
         let txn = producer::<D>(&broker, database, Duration::ZERO).await;
@@ -33,7 +37,7 @@ async fn an_unknown_commit_is_in_doubt_until_the_checkback<D: TestDatabase>(engi
         assert!(is_in_doubt, "{behind_our_back}: {sent:?}");
         assert_eq!(sample(&txn.counters(), "txn_in_doubt", None), 1);
 
-        assert_eq!(broker.settle(0).await, verdict, "{behind_our_back}");
+        assert_eq!(broker.settle(0).await, Verdict::Rollback, "{behind_our_back}");
         assert_eq!(broker.last().ends, [], "{behind_our_back}: never a verdict that is not known");
         assert_eq!(file.orders().await, orders, "{behind_our_back}");
         assert_eq!(sample(&txn.counters(), "txn_in_doubt", None), 0);
@@ -121,6 +125,26 @@ async fn a_swallowed_error_never_publishes_without_rows<D: TestDatabase>(engine:
         assert_eq!((broker.ends(0).await, file.orders().await), (vec![Verdict::Commit], 1));
     }
     assert_eq!(vec![broker.check(0).await], broker.last().ends);
+}
+
+#[cfg(feature = "server-tests")]
+mod smoke {
+    use super::*;
+
+    /// sqlx then rolls back the whole transaction, and later statements commit one by one.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn savepoint_that_fails_to_begin_invents_no_message() {
+        let (broker, shop) = (FakeBroker::start().await, ScratchDatabase::with_orders(DatabaseEngine::Postgres).await);
+        let txn = producer(&broker, shop.open::<sqlx::PgPool>().await, Duration::ZERO).await;
+        let mut tx = txn.begin_with(message()).await.unwrap();
+        sqlx::PgPool::run(&mut tx, INSERT_ORDER).await.unwrap();
+        sqlx::PgPool::run(&mut tx, "SELECT 1 / 0").await.unwrap_err();
+        sqlx::Connection::begin(&mut *tx).await.unwrap_err();
+        let _swallowed = sqlx::PgPool::run(&mut tx, "SELECT 1").await;
+        tx.commit().await.unwrap_err();
+        assert_eq!((broker.settle(0).await, shop.orders().await), (Verdict::Rollback, 0));
+    }
 }
 
 /// MariaDB shows a commit before it is on disk. Only a later commit that writes something waits for it.

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
 
 use crate::{
+    caller_database::{CallerDatabase, TransactionEnd, leave_to_checkback},
     cancellation::dropped_after,
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
     producer::LONG,
@@ -37,18 +38,14 @@ enum PaymentBehavior {
     Declined,
     /// The client hangs up after so many polls.
     HangsUp(usize),
-    /// The commit's response is lost, after it was done or before.
-    InDoubt(&'static str),
 }
 
 impl PaymentBehavior {
     fn roll(rng: &mut StdRng) -> Self {
-        match rng.random_range(0..10) {
+        match rng.random_range(0..8) {
             0..4 => Self::Pays,
             4..6 => Self::Declined,
-            6..8 => Self::HangsUp(rng.random_range(1..30)),
-            8 => Self::InDoubt("COMMIT"),
-            _ => Self::InDoubt("ROLLBACK"),
+            _ => Self::HangsUp(rng.random_range(1..30)),
         }
     }
 }
@@ -57,15 +54,17 @@ fn insert(order: u64) -> &'static str {
     Box::leak(format!("INSERT INTO orders (note) VALUES ('{order}')").into_boxed_str())
 }
 
+fn paid(topic: &'static str, order: u64) -> Message {
+    Message::new(topic, format!(r#"{{"order":{order}}}"#)).key(format!("order-{order}"))
+}
+
 async fn pay<D: TestDatabase>(txn: &TxnProducer<D>, topic: &'static str, order: u64, behavior: PaymentBehavior) {
     let paying = async {
-        let message = Message::new(topic, format!(r#"{{"order":{order}}}"#)).key(format!("order-{order}"));
-        let Ok(mut tx) = txn.begin_with(message).await else { return };
+        let Ok(mut tx) = txn.begin_with(paid(topic, order)).await else { return };
         D::run(&mut tx, insert(order)).await.unwrap();
         match behavior {
             PaymentBehavior::Pays | PaymentBehavior::HangsUp(_) => {}
             PaymentBehavior::Declined => return tx.rollback().await,
-            PaymentBehavior::InDoubt(behind_our_back) => D::run(&mut tx, behind_our_back).await.unwrap(),
         }
         let _ = tx.commit().await;
     };
@@ -73,7 +72,7 @@ async fn pay<D: TestDatabase>(txn: &TxnProducer<D>, topic: &'static str, order: 
     dropped_after(polls, Box::pin(paying)).await;
 }
 
-async fn one_packet_per_payment<D: TestDatabase>(engine: DatabaseEngine) {
+async fn one_packet_per_payment<D: CallerDatabase>(engine: DatabaseEngine) {
     let mut cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
     let names = cluster.name_servers();
     let scenario =
@@ -93,7 +92,7 @@ pub(crate) struct PaymentScenarioOptions<'s> {
 
 /// Payments of every behaviour become red packets, and each packet is entered in a ledger: three databases, two topics,
 /// two transactional groups. `midway` happens in the middle of it.
-pub(crate) async fn run_scenario<D: TestDatabase>(
+pub(crate) async fn run_scenario<D: CallerDatabase>(
     engine: DatabaseEngine,
     scenario: PaymentScenarioOptions<'_>,
     midway: impl AsyncFnOnce(),
@@ -103,18 +102,11 @@ pub(crate) async fn run_scenario<D: TestDatabase>(
     let group = |name: &str| format!("{name}-{topic}");
     let payments = ScratchDatabase::with_orders(engine).await;
     let (packets, ledger) = (ScratchDatabase::with_orders(engine).await, ScratchDatabase::with_orders(engine).await);
-    let producer = async |name: &str, place: &ScratchDatabase, topic: &'static str| {
-        let builder = TxnProducer::builder(names)
-            .group(group(name))
-            .database(place.open::<D>().await)
-            .topics([topic])
-            // A COMMIT behind the SDK's back does not wait for the half message, which therefore must not time out.
-            .send_timeout(LONG)
-            .deadline(Duration::from_millis(500))
-            .check_interval(check_interval);
-        builder.build().await.unwrap()
+    let builder = |name: &str, database: D, topic: &'static str| {
+        let builder = TxnProducer::builder(names).group(group(name)).database(database).topics([topic]);
+        builder.send_timeout(LONG).deadline(Duration::from_millis(500)).check_interval(check_interval)
     };
-    let issuing = producer("red-packet-producer", &packets, issued_topic).await;
+    let issuing = builder("red-packet-producer", packets.open().await, issued_topic).build().await.unwrap();
     let shutdown = CancellationToken::new();
     let failed_once: Arc<Mutex<BTreeSet<u64>>> = Arc::default();
     let mut consumers = Vec::new();
@@ -140,7 +132,8 @@ pub(crate) async fn run_scenario<D: TestDatabase>(
         .on(issued_topic, async |tx, issued: Msg<OrderPaid>| D::run(tx, insert(issued.body.order)).await);
     consumers.push(tokio::spawn(entering.run_until(shutdown.clone().cancelled_owned())));
 
-    let txn = producer("order-service", &payments, topic).await;
+    let pool = payments.open::<D>().await;
+    let txn = builder("order-service", pool.clone(), topic).build().await.unwrap();
     let mut rng = StdRng::seed_from_u64(case_seed(7));
     let mut midway = Some(midway);
     for order in 0..ORDERS {
@@ -152,7 +145,12 @@ pub(crate) async fn run_scenario<D: TestDatabase>(
             txn.registered().await.unwrap();
         }
     }
-    txn.producer().send(Message::new(topic, r#"{"order":1000}"#).key("order-1000")).await.unwrap();
+    for (order, end) in (ORDERS..).zip([TransactionEnd::Commit, TransactionEnd::Rollback]) {
+        let leaving =
+            builder("order-service", pool.clone(), topic).deadline(LONG).check_interval(LONG).build().await.unwrap();
+        leave_to_checkback(&pool, leaving, insert(order), paid(topic, order), end).await;
+    }
+    txn.producer().send(paid(topic, 1000)).await.unwrap();
 
     // The commit of a client that hung up may still be running: read all sides afresh each time.
     let sides = async || (expected(&payments).await, numbers(&packets).await, numbers(&ledger).await);

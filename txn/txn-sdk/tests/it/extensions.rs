@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use txn_sdk::{CommitError, Message, TxnError, TxnProducer, TxnProducerBuilder};
 
 use crate::{
+    caller_database::{CallerDatabase, TransactionEnd, leave_to_checkback},
     databases::{DatabaseEngine, ScratchDatabase, TestDatabase, on_all_databases},
     fake_broker::FakeBroker,
     producer::{LONG, message, pay, producer},
@@ -72,7 +73,7 @@ fn set(key: &str) -> Vec<Message> {
     vec![part(TOPICS[0], "a"), part(TOPICS[1], "b"), part(TOPICS[0], "c")]
 }
 
-async fn several_messages_become_visible_together_or_not_at_all<D: TestDatabase>(engine: DatabaseEngine) {
+async fn several_messages_become_visible_together_or_not_at_all<D: CallerDatabase>(engine: DatabaseEngine) {
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
     let file = ScratchDatabase::with_orders(engine).await;
     let txn = builder(&cluster, file.open::<D>().await)
@@ -84,20 +85,17 @@ async fn several_messages_become_visible_together_or_not_at_all<D: TestDatabase>
     pay(&txn, set("committed")).await.unwrap();
     txn.begin_with(set("declined")).await.unwrap().rollback().await;
     drop(txn.begin_with(set("dropped")).await.unwrap());
-    // Ended behind the SDK's back, each way: the checkback settles the whole set.
-    for (key, behind_our_back) in [("behind", "COMMIT"), ("undone", "ROLLBACK")] {
-        let mut transaction = txn.begin_with(set(key)).await.unwrap();
-        D::run(&mut transaction, INSERT_ORDER).await.unwrap();
-        D::run(&mut transaction, behind_our_back).await.unwrap();
-        let committed = transaction.commit().await;
-        assert!(matches!(committed, Err(CommitError::InDoubt(_))), "{key}: {committed:?}");
+    let pool = file.open::<D>().await;
+    for (key, end) in [("checked", TransactionEnd::Commit), ("undone", TransactionEnd::Rollback)] {
+        let leaving = builder(&cluster, pool.clone()).build().await.unwrap();
+        leave_to_checkback(&pool, leaving, INSERT_ORDER, set(key), end).await;
     }
     for (messages, count) in [(Vec::new(), 0), (vec![message(); 33], 33)] {
         let rejected = txn.begin_with(messages).await.map(drop);
         assert!(matches!(rejected, Err(TxnError::MessageCount { messages }) if messages == count), "{rejected:?}");
     }
     let reader = TopicReader::start(&cluster).await;
-    let expected = BTreeMap::from([("behind".to_owned(), 3), ("committed".to_owned(), 3)]);
+    let expected = BTreeMap::from([("checked".to_owned(), 3), ("committed".to_owned(), 3)]);
     eventually("both sets", async || matching(reader.keys(), |keys| *keys == expected)).await;
     // The others never come.
     tokio::time::sleep(Duration::from_millis(1_500)).await;

@@ -26,7 +26,7 @@ on_all_databases!(
     a_change_of_the_key_repeats_no_effect,
     only_a_row_that_is_there_makes_a_duplicate,
     failed_deliveries_leave_nothing_and_may_come_again,
-    delivery_is_retried_when_the_handler_lost_its_transaction,
+    delivery_is_retried_when_the_handler_lost_its_transaction(smoke = true),
     messages_are_distinguished_by_group_topic_tag_and_key,
     long_keys_that_differ_at_their_end_are_different,
     row_matches_the_vectors_of_the_contract,
@@ -249,8 +249,10 @@ async fn only_a_row_that_is_there_makes_a_duplicate<D: TestDatabase>(engine: Dat
             "DROP TRIGGER keeps_out ON checkback_inbox",
         ),
         _ => (
-            &["CREATE TRIGGER keeps_out BEFORE INSERT ON checkback_inbox
-               FOR EACH ROW SIGNAL SQLSTATE '23000' SET MYSQL_ERRNO = 1062"],
+            &[
+                "INSERT INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key) VALUES (0, 0, 0, 'taken')",
+                "CREATE TRIGGER keeps_out BEFORE INSERT ON checkback_inbox FOR EACH ROW SET NEW.row_key = 'taken'",
+            ],
             "DROP TRIGGER keeps_out",
         ),
     };

@@ -45,13 +45,17 @@ async fn prepared<D: TestDatabase>(file: &ScratchDatabase, key: DedupeKey, log: 
     inbox.prepare().await.unwrap();
     let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(inbox);
     let log = log.clone();
+    let end = if file.engine == DatabaseEngine::Postgres { "SELECT 1 / 0" } else { "ROLLBACK" };
     consumer.on_batch("ORDER_PAID", async move |tx: &mut Transaction<D>, batch: Vec<Msg<OrderPaid>>| {
         for paid in &batch {
             D::run(tx, INSERT_ORDER).await?;
             match paid.body.order {
                 RETURNS_ERROR => anyhow::bail!("no gift left"),
                 PANICS => panic!("a bug"),
-                ENDS_TRANSACTION => return D::run(tx, "ROLLBACK").await,
+                ENDS_TRANSACTION => {
+                    let _swallowed = D::run(tx, end).await;
+                    return Ok(());
+                }
                 _ => {}
             }
         }

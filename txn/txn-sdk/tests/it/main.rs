@@ -58,7 +58,11 @@ mod security;
 mod sharded_producer;
 #[cfg(feature = "server-tests")]
 mod standbys;
+#[cfg(feature = "server-tests")]
+mod statement_count;
 mod subscriptions;
+#[cfg(feature = "server-tests")]
+mod tenant_schemas;
 mod transaction_recipes;
 mod transactions;
 mod user_pool;

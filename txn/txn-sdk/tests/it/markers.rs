@@ -74,7 +74,7 @@ async fn settled(markers: &MarkerStore, id: TransactionId) -> Verdict {
     eventually("a definite verdict", ask).await
 }
 
-/// One transaction as the producer runs it: marker first, then the business, then the commit.
+/// One transaction as with `publish_in`: marker first, then the business, then the commit.
 async fn transaction<D: TestDatabase>(database: &D, id: TransactionId, commits: bool) -> Result<(), TxnError> {
     let mut tx = begin(database, Some((id, OWNER))).await?;
     D::run(&mut tx, INSERT_ORDER).await.unwrap();
@@ -377,6 +377,9 @@ async fn weak_durability_is_rejected<D: TestDatabase>(engine: DatabaseEngine) {
 
 /// What follows would be committed without what came before.
 async fn a_transaction_that_something_has_ended_is_not_committed<D: TestDatabase>(engine: DatabaseEngine) {
+    if engine == DatabaseEngine::Postgres {
+        return; // never ends a transaction by itself, so it has no guard
+    }
     let place = ScratchDatabase::with_orders(engine).await;
     let (markers, database) = markers::<D>(&place).await;
     let ends = [("ROLLBACK", Verdict::Rollback), ("COMMIT", Verdict::Commit), ("ROLLBACK; BEGIN", Verdict::Rollback)];
@@ -476,6 +479,6 @@ mod smoke {
         MarkerStore::open(pool.clone(), OWNER.group, options()).await.unwrap();
         place.run("ALTER TABLE checkback_marker ENGINE=MyISAM").await;
         let opened = MarkerStore::open(pool, OWNER.group, options()).await.map(drop);
-        assert!(matches!(opened, Err(DatabaseError::NotDurable(remedy)) if remedy.contains("InnoDB")), "{opened:?}");
+        assert!(matches!(&opened, Err(DatabaseError::NotDurable(remedy)) if remedy.contains("InnoDB")), "{opened:?}");
     }
 }

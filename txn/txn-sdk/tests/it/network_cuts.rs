@@ -25,7 +25,7 @@ on_all_databases!(
     rows_and_message_agree_wherever_the_cut_falls,
 );
 
-// Each of these tests waits 10 s until the connection counts as lost, which is the same for all databases.
+// Each of these tests waits 30 s for the timeout of a statement, which is the same for all databases.
 mod on_sqlx_only {
     crate::databases::column!(
         postgres,
@@ -153,7 +153,7 @@ async fn verdicts_around_a_hang<D: CallerDatabase>(
 }
 
 async fn the_watcher_continues_after_a_lookup_that_hangs<D: CallerDatabase>(engine: DatabaseEngine) {
-    let lookup = "FROM checkback_marker WHERE tx_id IN";
+    let lookup = "checkback_marker WHERE tx_id = ANY";
     assert_eq!(verdicts_around_a_hang::<D>(engine, lookup, TransactionEnd::Commit).await, [Verdict::Commit; 2]);
 }
 

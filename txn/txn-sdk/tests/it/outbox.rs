@@ -19,14 +19,13 @@ use crate::{
     producer::{INSERT_ORDER, outbox_producer, pay, sample},
 };
 
-/// The SDK inserts a row of this size in a round trip of its own.
 const LARGE_BODY_BYTES: usize = 3 << 20;
 
 on_all_databases!(
     producer_that_starts_during_an_outage_commits_in_all_ways,
     large_body_is_published,
-    failed_insert_of_a_large_body_is_not_in_doubt,
-    large_body_is_not_inserted_after_its_transaction_has_ended,
+    failed_insert_is_not_in_doubt,
+    row_is_not_inserted_after_its_transaction_has_ended,
     outbox_takes_no_order_key_for_a_direct_topic_until_it_is_switched,
     half_messages_cannot_order_a_topic_of_the_outbox_until_it_is_switched,
 );
@@ -161,23 +160,24 @@ async fn large_body_is_published<D: TestDatabase>(engine: DatabaseEngine) {
     fixture.expect_published(&[body.as_str()]).await;
 }
 
-async fn failed_insert_of_a_large_body_is_not_in_doubt<D: TestDatabase>(engine: DatabaseEngine) {
+async fn failed_insert_is_not_in_doubt<D: TestDatabase>(engine: DatabaseEngine) {
     let fixture = OutboxFixture::start(engine).await;
     let txn = fixture.producer::<D>(PublishMode::Outbox).await;
     // MySQL renames no column that a constraint uses.
     let change = if speaks_mysql(engine) { "ADD required INTEGER NOT NULL" } else { "RENAME COLUMN id TO renamed" };
     fixture.database.run(format!("ALTER TABLE checkback_outbox {change}").leak()).await;
-    let result = pay(&txn, plain("x".repeat(LARGE_BODY_BYTES))).await;
+    let result = pay(&txn, plain("x")).await;
     assert!(matches!(result, Err(CommitError::RolledBack(TxnError::CommitRejected(_)))), "{result:?}");
     assert_eq!(fixture.database.orders().await, 0);
 }
 
 /// Outside the transaction, the row would commit by itself.
-async fn large_body_is_not_inserted_after_its_transaction_has_ended<D: TestDatabase>(engine: DatabaseEngine) {
+async fn row_is_not_inserted_after_its_transaction_has_ended<D: TestDatabase>(engine: DatabaseEngine) {
     let fixture = OutboxFixture::start(engine).await;
     let txn = fixture.producer::<D>(PublishMode::Outbox).await;
-    let mut tx = txn.begin_with(plain("x".repeat(LARGE_BODY_BYTES))).await.unwrap();
-    D::run(&mut tx, "ROLLBACK").await.unwrap();
+    let mut tx = txn.begin_with(plain("x")).await.unwrap();
+    let end = if engine == DatabaseEngine::Postgres { "SELECT 1 / 0" } else { "ROLLBACK" };
+    let _swallowed = D::run(&mut tx, end).await;
     tx.commit().await.unwrap_err();
     fixture.expect_published(&[]).await;
 }

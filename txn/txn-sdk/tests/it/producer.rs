@@ -230,16 +230,15 @@ async fn a_lost_end_is_recovered_by_the_checkback<D: TestDatabase>(engine: Datab
 async fn a_transaction_that_begins_too_late_is_fenced<D: TestDatabase>(engine: DatabaseEngine) {
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
     let txn = producer(&broker, file.open::<D>().await, Duration::ZERO).await;
-    // Otherwise the marker would race with the checkback.
+    // Now `begin_with` waits for its half message, so the checkback gets even the write lock of SQLite.
     start_silence(&broker, &txn).await;
     broker.on_send(SendBehavior::CheckFirst);
-    let begun = txn.begin_with(message()).await;
-    assert!(matches!(begun, Err(TxnError::Fenced)), "{begun:?}");
-    assert_eq!(broker.last().responses, [Verdict::Rollback]);
-    assert_eq!(broker.ends(1).await, [Verdict::Rollback]);
+    let committed = pay(&txn, message()).await;
+    assert!(matches!(committed, Err(CommitError::RolledBack(TxnError::Fenced))), "{committed:?}");
+    assert_eq!((broker.last().responses, file.orders().await), (vec![Verdict::Rollback], 0));
 }
 
-/// `publish` leaves the marker to the commit, so a checkback can come first.
+/// The marker is the last statement, so a checkback can come first.
 async fn a_transaction_that_commits_too_late_is_fenced<D: TestDatabase>(engine: DatabaseEngine) {
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
     let txn = producer(&broker, file.open::<D>().await, Duration::ZERO).await;
@@ -333,16 +332,9 @@ async fn a_marker_that_cannot_be_written_cancels_the_half<D: TestDatabase>(engin
     let (broker, file) = (FakeBroker::start().await, ScratchDatabase::with_orders(engine).await);
     let txn = producer(&broker, file.open::<D>().await, LONG).await;
     file.run("DROP TABLE checkback_marker").await;
-    let begun = txn.begin_with(message()).await;
-    assert!(matches!(begun, Err(TxnError::Database(_))), "{begun:?}");
-    assert_eq!(broker.ends(0).await, [Verdict::Rollback]);
-
-    let mut tx = txn.begin().await.unwrap();
-    D::run(&mut tx, INSERT_ORDER).await.unwrap();
-    tx.publish(message()).unwrap();
-    let committed = tx.commit().await;
+    let committed = pay(&txn, message()).await;
     assert!(matches!(committed, Err(CommitError::RolledBack(TxnError::CommitRejected(_)))), "{committed:?}");
-    assert_eq!(broker.ends(1).await, [Verdict::Rollback]);
+    assert_eq!(broker.ends(0).await, [Verdict::Rollback]);
     assert_eq!(file.orders().await, 0);
 }
 

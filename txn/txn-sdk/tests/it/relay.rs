@@ -268,10 +268,8 @@ async fn relay_that_vanishes_in_a_transaction_blocks_no_other<D: TestDatabase>(e
     let proxy = CuttingProxy::start(fixture.database.url()).unwrap();
     let proxied = ScratchDatabase::at(engine, proxy.url.clone()).await;
     let _first = fixture.relay_on(proxied.open::<D>().await, RelayDatabaseOptions::default()).await;
-    fixture.commit(plain_insert("first")).await;
-    fixture.expect_published(&["first"]).await;
-    proxy.arm(ConnectionCutPoint::HangAt("checkback_mark"));
-    fixture.commit(plain_insert("second")).await;
+    proxy.arm(ConnectionCutPoint::HangAt("checkback_marker (group_id, state, tx_id, topic, message_keys)"));
+    fixture.commit(plain_insert("first second")).await;
     eventually("the relay has deleted the row", async || !proxy.is_armed()).await;
     proxy.redirect(None).unwrap();
     proxy.silence_open_connections();

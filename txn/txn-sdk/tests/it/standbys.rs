@@ -156,10 +156,10 @@ async fn only_an_outage_or_an_open_transaction_restarts_the_count_of_checks<D: T
     let (broker, server) = (FakeBroker::start().await, DatabaseServer::start(DatabaseKind::Postgres, &[]).unwrap());
     let shop = ScratchDatabase::at(engine, server.url(None)).await;
     let txn = producer(&broker, shop.open::<D>().await, Duration::ZERO).await;
-    let transaction = txn.begin_with(message()).await.unwrap();
-    broker.half(0).await;
+    txn.begin_with(message()).await.unwrap().commit().await.unwrap();
+    let lock = shop.lock("LOCK TABLE checkback_marker").await;
     assert_eq!((broker.check(0).await, broker.outage_responses()), (Verdict::Unknown, 1), "a locked marker");
-    transaction.commit().await.unwrap();
+    lock.rollback().await.unwrap();
     shop.run("DROP TABLE checkback_marker").await;
     assert_eq!((broker.check(0).await, broker.outage_responses()), (Verdict::Unknown, 1), "a missing table");
     server.stop().unwrap();
@@ -303,8 +303,10 @@ async fn watcher_does_not_publish_a_commit_that_only_a_demoted_primary_has() {
     pair.primary.stop().unwrap();
     pair.primary.resume_as_standby().unwrap();
     assert_eq!(pair.shop.orders().await, 1, "the demoted primary shows the commit");
-    let looks = "SELECT count(*) FROM pg_stat_activity WHERE state = 'idle' AND query LIKE '%WHERE tx_id IN (E%'";
-    eventually("the watcher has looked", async || pair.shop.count(looks).await > 0 || !broker.published().is_empty())
+    // Each look replaces its connection, because a new one may lead to the primary.
+    let sessions = async || pair.shop.count("SELECT sum(sessions)::bigint FROM pg_stat_database").await;
+    let before = sessions().await;
+    eventually("the watcher has looked", async || sessions().await >= before + 6 || !broker.published().is_empty())
         .await;
     txn.shutdown().await;
     assert_eq!(broker.published().len(), 0);

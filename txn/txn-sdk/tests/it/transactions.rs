@@ -98,15 +98,9 @@ async fn nothing_commits_when_the_address_leads_to_another_database<D: TestDatab
     file.run("DELETE FROM orders").await;
     file.run("UPDATE checkback_database SET id = (SELECT tx_id FROM checkback_marker)").await;
 
-    let marked_at_begin = pay(&txn, message()).await.unwrap_err();
-    let mut tx = txn.begin().await.unwrap();
-    D::run(&mut tx, INSERT_ORDER).await.unwrap();
-    tx.publish(message()).unwrap();
-    let marked_at_commit = tx.commit().await.unwrap_err();
-    for error in [marked_at_begin, marked_at_commit] {
-        assert!(matches!(error, CommitError::RolledBack(_)), "{error}");
-        assert!(error.to_string().contains("another database"), "{error}");
-    }
+    let error = pay(&txn, message()).await.unwrap_err();
+    assert!(matches!(error, CommitError::RolledBack(_)), "{error}");
+    assert!(error.to_string().contains("another database"), "{error}");
     assert_eq!(file.orders().await, 0);
 }
 

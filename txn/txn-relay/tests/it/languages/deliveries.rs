@@ -28,7 +28,7 @@ test_rows!(message_is_not_acknowledged_if_its_handler_breaks_the_transaction:
     go_on_mysql(GO_SQL, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
     python_on_postgres(PYTHON_PSYCOPG, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
     python_on_mysql(PYTHON_SQLALCHEMY, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
-    rust_on_postgres(RUST, Postgres, &[super::FAILING_QUERY, "ROLLBACK"]),
+    rust_on_postgres(RUST, Postgres, &[super::FAILING_QUERY]),
     rust_on_mysql(RUST, MySql, &["ROLLBACK"]),
 );
 test_rows!(message_is_not_acknowledged_with_a_part_of_its_effect:

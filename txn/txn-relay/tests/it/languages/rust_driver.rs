@@ -200,7 +200,10 @@ impl Driver {
     }
 
     fn consume(&self, group: &str, options: &CaseOptions<'_>) -> Result<()> {
-        let inbox = Inbox::new(self.database.clone());
+        let mut inbox = Inbox::new(self.database.clone());
+        if let Some(seconds) = options.get("timeout") {
+            inbox = inbox.handler_timeout(Duration::from_secs(seconds.parse()?));
+        }
         let consumer = Consumer::builder(&self.name_server).group(group).inbox(inbox);
         let mut consumer = match options.get("batch") {
             Some(size) => consumer.max_batch(size.parse()?).on_batch(TOPIC, handle_batch),

@@ -5,16 +5,13 @@
 //! messages name. So a row is published once and in order, whatever crashes and however many relays run. No transaction is open
 //! while a broker is asked, so a broker that hangs holds no lock.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::future::join_all;
 use mq_client::{CallError, Message, Properties, SendFailure, Verdict, property};
 use mq_protocol::codes::response;
 
-use crate::database::{DatabaseError, SdkPool, SqlCommitError, SqlTransaction, with_timeout};
+use crate::database::{DatabaseError, SdkPool, SqlCommitError, SqlTransaction};
 use crate::decision::CommitOutcome;
 use crate::failpoints::reach;
 use crate::id::TransactionId;
@@ -27,10 +24,9 @@ use crate::producer::{
 };
 use crate::tables::{
     self,
-    marker::MarkerGroupAndTopic,
-    order::{OrderKey, OrderRow},
+    order::OrderRow,
     outbox::{Destination, ListedRow, StoredRow, Target},
-    writes::{self, MarkerInsert, OrderLink, SdkWrite},
+    writes::{MarkerInsert, OrderLink},
 };
 
 /// The length at which the reason in a row is cut.
@@ -80,7 +76,7 @@ pub(super) async fn publish(
     listed: &[ListedRow],
 ) -> Result<BatchResult, DatabaseError> {
     pool.require_standby().await?;
-    let rows = with_timeout(tables::outbox::select_batch(pool, producer.producer.group(), listed)).await?;
+    let rows = tables::outbox::select_batch(&mut pool.reader(), producer.producer.group(), listed).await?;
     let mut result = BatchResult::default();
     // Another relay was faster, or an operator.
     if rows.len() != listed.len() || rows.iter().any(|(row, _)| row.is_rejected) {
@@ -219,7 +215,7 @@ async fn commit(
 ) -> Result<BatchOutcome, DatabaseError> {
     let mut tx = pool.begin_for_relay().await?;
     let barrier = pool.barrier(&mut tx).await?;
-    match replace_rows_with_markers(&mut tx, producer, rows).await.map_err(SqlCommitError::classify) {
+    match replace_rows_with_markers(&mut tx, producer, rows).await {
         Ok(true) => {}
         Ok(false) => return tx.rollback().await.map(|()| BatchOutcome::RolledBack),
         Err(SqlCommitError::Fenced(_)) => return tx.rollback().await.map(|()| BatchOutcome::Fenced),
@@ -247,26 +243,24 @@ async fn replace_rows_with_markers(
     tx: &mut SqlTransaction,
     producer: &ProducerState,
     rows: &[LinkedRow],
-) -> Result<bool, DatabaseError> {
-    if !tables::outbox::delete(tx, &Vec::from_iter(rows.iter().map(|row| &row.row))).await? {
+) -> Result<bool, SqlCommitError> {
+    let stored = Vec::from_iter(rows.iter().map(|row| &row.row));
+    if !tables::outbox::delete(tx, &stored).await.map_err(SqlCommitError::Rejected)? {
         return Ok(false);
     }
-    let mut predecessors = BTreeMap::<OrderKey, Vec<u8>>::new();
-    for link in rows.iter().flat_map(|row| &row.links) {
-        let predecessor = link.predecessor.map(|id| id.as_bytes().to_vec());
-        predecessors.entry(link.key.clone()).or_insert(predecessor.unwrap_or_default());
-    }
-    let group = producer.producer.group();
-    let locked = tables::order::lock(tx, group, &Vec::from_iter(predecessors.keys().cloned())).await?;
-    if predecessors.iter().any(|(key, predecessor)| locked.rows[key].last_tx_id != *predecessor) {
+    let links = Vec::from_iter(rows.iter().flat_map(|row| &row.links));
+    if !tables::order::are_unchanged(tx, producer.producer.group(), links).await.map_err(SqlCommitError::Rejected)? {
         return Ok(false);
     }
-    let mut markers = Vec::new();
+    let mut writes = producer.writes();
     for LinkedRow { row: StoredRow { row, .. }, id, links, .. } in rows {
-        let owner = MarkerGroupAndTopic { group, topic: &row.topic };
-        let marker = MarkerInsert { id: *id, owner, keys: &row.keys, database: producer.database_id };
-        markers.push(SdkWrite::OrderedMarker { marker, links, in_caller_transaction: false });
+        writes.markers.push(MarkerInsert {
+            id: *id,
+            topic: row.topic.clone(),
+            keys: row.keys.clone(),
+            links: links.clone(),
+        });
     }
-    let statements = writes::statements(tx.engine(), &markers);
-    tx.session().batching().run(tx, &statements).await.map(|_| true)
+    writes.run(tx).await?;
+    Ok(true)
 }

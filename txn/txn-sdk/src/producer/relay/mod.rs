@@ -21,9 +21,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::half::ProducerState;
 use crate::clock;
-use crate::database::{DatabaseError, SdkPool, with_timeout};
+use crate::database::{DatabaseError, SdkPool, SqlTransactionPurpose, require_primary};
 use crate::id::{DatabaseId, TransactionId};
 use crate::tables::{
+    identity,
     lease::{self, LEASE_DURATION, LeaseHolders, OutboxBacklog},
     outbox::{self, Destination, DestinationFilter},
 };
@@ -31,8 +32,6 @@ use batch::{BatchResult, RowFailure};
 use pacing::BatchLimit;
 pub(crate) use status::RelayHandle;
 
-/// How long the relay waits for a lock.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A lease survives one renewal that fails.
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_DURATION.as_secs() / 3);
 /// The rows of one pass. Each pass reads the table from its start, so many batches should share that cost.
@@ -76,7 +75,7 @@ struct BacklogCount {
 impl OutboxRelay {
     pub(crate) fn new(pool: &SdkPool, database_id: DatabaseId, handle: Arc<RelayHandle>) -> Self {
         Self {
-            pool: pool.with_lock_timeout(LOCK_TIMEOUT).with_high_priority(),
+            pool: pool.with_lock_timeout(SdkPool::DEFAULT_LOCK_TIMEOUT).with_high_priority(),
             database_id,
             handle,
             holder: TransactionId::generate(),
@@ -154,31 +153,20 @@ impl OutboxRelay {
 
     /// Checks the database, takes or renews the leases, and updates the backlogs.
     async fn renew(&self, count: &mut BacklogCount) -> Result<(), DatabaseError> {
+        let mut holders = self.read_leases().await?;
         let began = Instant::now();
-        let is_count_due = began >= count.next_count;
-        let snapshot = with_timeout(lease::select_snapshot(&self.pool, is_count_due)).await;
-        // A count that has timed out waits too, because only a relay that leads can shorten a large backlog.
-        if is_count_due {
+        if began >= count.next_count {
+            let backlogs = lease::select_backlogs(&mut self.pool.reader()).await;
+            // A count that has timed out waits too, because only a relay that leads can shorten a large backlog.
             count.next_count = Instant::now() + pacing::count_pause(began.elapsed());
+            count.backlogs = backlogs?;
         }
-        let snapshot = snapshot?;
-        if !snapshot.is_primary {
-            self.pool.discard_connections(&DatabaseError::ReadOnly);
-            return Err(DatabaseError::ReadOnly);
-        }
-        if snapshot.database != Some(self.database_id) {
-            return Err(DatabaseError::DatabaseChanged);
-        }
-        if is_count_due {
-            count.backlogs = snapshot.backlogs;
-        }
-        let mut holders = snapshot.holders;
         // The write below may wait for a lock, and the metrics must show that no relay leads meanwhile.
         self.update_backlogs(&count.backlogs, &holders);
         let mut groups = self.reachable_groups();
         groups.retain(|group| holders.get(group).is_none_or(|holder| holder == self.holder.as_bytes()));
         if !groups.is_empty() {
-            holders = with_timeout(self.acquire_leases(&groups)).await?;
+            holders = self.acquire_leases(&groups).await?;
             self.update_backlogs(&count.backlogs, &holders);
             groups.retain(|group| holders.get(group).is_some_and(|holder| holder == self.holder.as_bytes()));
         }
@@ -190,6 +178,18 @@ impl OutboxRelay {
         }
         self.led_groups.send_replace(groups);
         Ok(())
+    }
+
+    /// Fails unless the server is the primary of the relay's database.
+    async fn read_leases(&self) -> Result<LeaseHolders, DatabaseError> {
+        let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
+        require_primary(&mut *tx).await?;
+        if identity::select(&mut tx).await? != Some(self.database_id) {
+            return Err(DatabaseError::DatabaseChanged);
+        }
+        let holders = lease::select_holders(&mut tx).await?;
+        tx.commit().await?;
+        Ok(holders)
     }
 
     async fn acquire_leases(&self, groups: &[String]) -> Result<LeaseHolders, DatabaseError> {
@@ -310,7 +310,7 @@ impl OutboxRelay {
             return Ok(PassResult::default());
         }
         let began = Instant::now();
-        let mut listed = with_timeout(outbox::list_publishable(&self.pool, groups, &filter, limit)).await?;
+        let mut listed = outbox::list_publishable(&mut self.pool.reader(), groups, &filter, limit).await?;
         let mut pass = PassResult { listed: listed.len(), listing_time: began.elapsed(), ..PassResult::default() };
         listed.sort_by(|one, other| one.group.cmp(&other.group));
         for mut rows in Vec::from_iter(listed.chunk_by(|one, other| one.group == other.group)) {

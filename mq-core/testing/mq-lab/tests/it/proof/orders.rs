@@ -164,10 +164,6 @@ impl TransactionScenario {
         let published = producer.publish_in(&mut tx, self.message(order)).await;
         if published.is_ok() {
             insert(&mut tx, order).await?;
-        } else {
-            // Deleting this row lets the transaction commit after the failed publish. That simulates a caller that
-            // cancels `publish_in` and then commits.
-            let _ = execute(&mut tx, "DELETE FROM checkback_failed_publish").await;
         }
         if self == Self::CallerRollsBack {
             return declined();

@@ -68,7 +68,7 @@ const USER_TRANSACTION: &str = "txn/txn-sdk/src/database/user_transaction.rs";
 const WATCHER: &str = "txn/txn-sdk/src/producer/watcher.rs";
 
 /// The commit of every transaction with messages.
-const COMMIT: &str = "let outcome = marker::commit_outcome(work.commit(&statements, crash_points.commit_sent).await);";
+const COMMIT: &str = "let outcome = marker::commit_outcome(work.commit_on(server, crash_points.commit_sent).await);";
 
 #[rustfmt::skip]
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -184,19 +184,27 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "_ if MUTANT => (PublishReceipt { transaction_id: self.id, message_id: String::new() }, None), CODE",
     )]).publishing(),
     mutant("MarkerBeforeGuard", &[edit(
-        USER_TRANSACTION,
-        "[&guard, last, &select_primary].concat()",
-        "if MUTANT { [last, guard.as_slice(), select_primary.as_slice()].concat() } else { CODE }",
+        TRANSACTION,
+        "work.release_guard().await?;",
+        "if MUTANT {
+            let server = writes.run(&mut work.tx).await?;
+            return work.release_guard().await.map(|()| server);
+        }
+        CODE",
     )]).publishing(),
     mutant("MarkerBeforeHalf", &[edit(
         CALLER,
         "publication.prepare(publication.wait_limit()).await?;",
         "if MUTANT {
-            let sql = writes::statements(tx.engine(), publication.write(true).as_slice()).join(\"; \");
-            tx.run_script(sql).await.map_err(TxnError::Database)?;
-            publication.set_written();
+            let mut early = self.shared().writes();
+            publication.add_to(&mut early);
+            early.run(tx).await?;
         }
         CODE",
+    ), edit(
+        CALLER,
+        "= writes.run(tx).await;",
+        "= if MUTANT { Ok(String::new()) } else { writes.run(tx).await };",
     )]).publishing().near(FaultPoint::HalfAcked),
     mutant("NoPredecessorNamed", &[edit(ORDER, "let after = link.predecessor", "CODE.filter(|_| !MUTANT)")]).commit_order(),
     mutant("UndoneIsPredecessor", &[edit(
@@ -217,8 +225,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).commit_order(),
     mutant("WatcherNeedsNoRow", &[edit(
         WATCHER,
-        "for (id, state) in with_timeout(self.markers.confirmed_states(&due)).await? {",
-        "let mut states = with_timeout(self.markers.confirmed_states(&due)).await?;
+        "for (id, state) in self.markers.confirmed_states(&due).await? {",
+        "let mut states = self.markers.confirmed_states(&due).await?;
         if MUTANT {
             states = due.iter().map(|id| (*id, decision::MarkerState::COMMITTED)).collect();
         }
@@ -235,17 +243,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "CheckDecision::Fence if MUTANT || self.fence(id, owner).await? == FenceOutcome::Inserted =>",
     )]),
     mutant("TombstoneIgnored", &[edit(
-        USER_TRANSACTION,
-        "run_all(&mut *tx, first).await?;",
-        "match run_all(&mut *tx, first).await.map_err(SqlCommitError::classify) {
-            Err(SqlCommitError::Fenced(_)) if MUTANT => {}
-            marked => drop(marked?),
-        }",
+        TRANSACTION,
+        "let server = write_last(&mut work, writes).await;",
+        "CODE let server = if MUTANT && matches!(server, Err(SqlCommitError::Fenced(_))) { Ok(String::new()) } else { server };",
     )]),
     mutant("GuardIgnored", &[edit(
         USER_TRANSACTION,
-        "engine.verify_guard()",
-        "(if MUTANT { \"SELECT 1\" } else { CODE })",
+        "Err(error) if error.is_missing_savepoint() => Err(",
+        "Err(_) if MUTANT => Ok(()), CODE",
     )]),
     mutant("HorizonIgnored", &[edit(
         MARKER,
@@ -272,7 +277,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reach(\"inbox-after-row\");",
         "let mut work = work;
         if MUTANT {
-            let _ = work.commit(&[], \"inbox-commit-sent\").await;
+            let _ = work.commit(\"inbox-commit-sent\").await;
             work = self.begin().await.map_err(InboxError::Database)?;
         }
         CODE",
@@ -303,14 +308,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
 
     mutant("RelayIgnoresDeleteCount", &[edit(
         RELAY_BATCH,
-        "if !tables::outbox::delete(tx, &Vec::from_iter(rows.iter().map(|row| &row.row))).await?",
+        "if !tables::outbox::delete(tx, &stored).await.map_err(SqlCommitError::Rejected)?",
         "CODE && !MUTANT",
     )]).outbox(),
-    mutant("RelayWithoutMarker", &[edit(
-        RELAY_BATCH,
-        "writes::statements(tx.engine(), &markers)",
-        "if MUTANT { vec![\"SELECT 1\".to_owned()] } else { CODE }",
-    )]).outbox(),
+    mutant("RelayWithoutMarker", &[edit(RELAY_BATCH, "writes.run(tx).await?;", "if !MUTANT { CODE }")]).outbox(),
     mutant("RelayEndsEarly", &[edit(
         RELAY_BATCH,
         "let outcome = marker::commit_outcome(",

@@ -77,9 +77,9 @@ const CRASH_SITES: &[CrashFaultCase] = {
             &["txn-after-half=1*off->return"],
             &[(HalfAcked, Before), (HalfAcked, After), (TxBegun, Before)],
         ),
-        crash(Service, &["txn-begun=1*off->return"], &[(TxBegun, After), (MarkerWritten, Before)]),
-        crash(Service, &["txn-marked=1*off->return"], &[(MarkerWritten, After)]),
-        crash(Service, &["txn-after-rows=1*off->return"], &[(CommitSent, Before)]),
+        crash(Service, &["txn-begun=1*off->return"], &[(TxBegun, After)]),
+        crash(Service, &["txn-after-rows=1*off->return"], &[(MarkerWritten, Before)]),
+        crash(Service, &["txn-marked=1*off->return"], &[(MarkerWritten, After), (CommitSent, Before)]),
         crash(Service, &["txn-commit-sent=return"], &[(CommitSent, After), (Committed, Before)]),
         crash(Service, &["txn-between-commit-and-end=1*off->return"], &[(Committed, After), (EndSent, Before)]),
         // The third marker and the third commit belong to a transaction that the caller began.
@@ -208,7 +208,13 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
         ),
         cut(Service, ONE, Broker, rule(Server, "", HALF_RESPONSE, Repeat), &[(HalfReplied, Duplicate)]),
         cut(Service, ONE, Database, rule(Client, "INSERT INTO orders", &["BEGIN"], Disconnect), &[(TxBegun, Error)]),
-        cut(Service, ONE, Database, rule(Client, "", &["CALL checkback_mark"], Disconnect), &[(MarkerWritten, Error)]),
+        cut(
+            Service,
+            ONE,
+            Database,
+            rule(Client, "", &["INSERT INTO public.checkback_marker"], Disconnect),
+            &[(MarkerWritten, Error)],
+        ),
         cut(Service, ONE, Database, rule(Client, "INSERT INTO orders", COMMIT, Disconnect), &[(CommitSent, Error)]),
         cut(Service, ONE, Database, rule(Client, "INSERT INTO orders", COMMIT, DropResponse), &[(Committed, Error)]),
         cut(Service, ONE, Broker, rule(Client, "", END, Disconnect), &[(EndSent, Error), (EndParsed, Error)]),
@@ -241,7 +247,7 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
             Consumer,
             ONE,
             Database,
-            rule(Client, "", &["INSERT INTO checkback_inbox"], Disconnect),
+            rule(Client, "", &["INSERT INTO public.checkback_inbox"], Disconnect),
             &[(InboxRow, Error)],
         ),
         cut(Consumer, ONE, Database, rule(Client, "", &["INSERT INTO packets"], Disconnect), &[(EffectWritten, Error)]),
@@ -264,7 +270,7 @@ const RELAY_NETWORK_FAULTS: &[NetworkFaultCase] = {
     use ProcessRole::Service;
     use ProxyFault::{Disconnect, DropResponse};
     use ProxyTarget::{Broker, Database};
-    const DELETE: &str = "DELETE FROM checkback_outbox";
+    const DELETE: &str = "DELETE FROM public.checkback_outbox";
     &[
         cut(Service, ONE, Broker, rule(Client, "", HALF, DropResponse), &[(HalfAcked, Error)]),
         cut(Service, ONE, Database, rule(Client, DELETE, COMMIT, Disconnect), &[(CommitSent, Error)]),

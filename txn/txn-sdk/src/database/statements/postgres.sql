@@ -1,0 +1,298 @@
+-- The SDK's statements on PostgreSQL. statements.rs describes the format. A marker's state is 1, and a tombstone's is 2.
+-- Without NO LOAD BALANCE, Pgpool-II may send a query to a standby that lags.
+
+-- name: begin_user
+BEGIN;
+
+-- name: begin_read_committed
+BEGIN ISOLATION LEVEL READ COMMITTED;
+
+-- name: begin_repeatable_read
+BEGIN ISOLATION LEVEL REPEATABLE READ;
+
+-- name: begin_serializable
+BEGIN ISOLATION LEVEL SERIALIZABLE;
+
+-- name: probe_transaction
+SAVEPOINT checkback_probe; RELEASE SAVEPOINT checkback_probe;
+
+-- name: begin_read
+-- Our statements follow an index and stop at their limit. With stale statistics, the planner would read and sort all rows.
+BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '5s';
+SET LOCAL enable_sort = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off;
+
+-- name: begin_write
+BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '5s';
+SET LOCAL enable_sort = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off;
+
+-- name: set_lock_timeout
+/*NO LOAD BALANCE*/ SELECT set_config('lock_timeout', $millis::text, true)
+
+-- name: relax_commit
+SET LOCAL synchronous_commit = off;
+
+-- name: rollback
+ROLLBACK;
+
+-- name: select_writable
+/*NO LOAD BALANCE*/ SELECT (current_setting('transaction_read_only') = 'off')::int::bigint AS is_writable;
+
+-- name: select_primary
+-- This fails after a failed statement, unlike COMMIT, which would roll back and report success.
+/*NO LOAD BALANCE*/ SELECT pg_postmaster_start_time()::text AS server WHERE NOT pg_is_in_recovery()
+
+-- name: select_durability_problem
+/*NO LOAD BALANCE*/ SELECT CASE
+    WHEN current_setting('fsync') <> 'on' THEN 'this server runs with fsync=off: set fsync=on'
+    WHEN current_setting('synchronous_standby_names') <> '' AND NOT pg_has_role('pg_read_all_stats', 'USAGE')
+    THEN 'this server has a synchronous standby, and this role may not read its position: GRANT pg_read_all_stats to the role'
+END AS problem
+
+-- name: select_schema
+/*NO LOAD BALANCE*/ SELECT quote_ident(schemaname) AS name FROM pg_tables
+WHERE tablename = 'checkback_schema' AND schemaname = ANY (current_schemas(false))
+ORDER BY array_position(current_schemas(false), schemaname) LIMIT 1
+
+-- name: select_version
+/*NO LOAD BALANCE*/ SELECT version FROM $schema.checkback_schema
+
+-- name: lock_migrations
+/*NO LOAD BALANCE*/ SELECT 1::bigint AS is_locked FROM pg_advisory_xact_lock(7161662210043895108)
+
+-- name: select_identity
+/*NO LOAD BALANCE*/ SELECT id FROM $schema.checkback_database
+
+-- name: insert_identity
+INSERT INTO $schema.checkback_database (one, id) VALUES (1, $id) ON CONFLICT (one) DO NOTHING
+
+-- name: delete_identity
+DELETE FROM $schema.checkback_database WHERE one = 1
+
+-- name: insert_marker
+-- An INSERT fails on a standby, and after a failed statement. set_config makes the commit wait for the disk.
+INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic, message_keys)
+SELECT $group_id, 1, $tx_id, $topic, $message_keys FROM $schema.checkback_database
+WHERE id = $database_id AND current_setting('fsync') = 'on'
+RETURNING pg_postmaster_start_time()::text AS server,
+    CASE WHEN current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN set_config('synchronous_commit', 'on', true) END
+
+-- name: insert_markers
+-- This also returns why it has inserted nothing, which takes half as much CPU again.
+/*NO LOAD BALANCE*/ WITH markers AS (
+    INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic, message_keys)
+    SELECT $group_id, 1, unnest($tx_id), unnest($topic), unnest($message_keys) FROM $schema.checkback_database
+    WHERE id = $database_id AND current_setting('fsync') = 'on')
+SELECT (SELECT id FROM $schema.checkback_database) AS database_id, (current_setting('fsync') = 'on')::int::bigint AS is_durable,
+    pg_postmaster_start_time()::text AS server,
+    CASE WHEN current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN set_config('synchronous_commit', 'on', true) END
+
+-- name: insert_ordered_markers
+-- The order keys exist and are locked. An UPDATE of several rows might scan their table, and this INSERT cannot.
+/*NO LOAD BALANCE*/ WITH markers AS (
+    INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic, message_keys)
+    SELECT $group_id, 1, unnest($tx_id), unnest($topic), unnest($message_keys) FROM $schema.checkback_database
+    WHERE id = $database_id AND current_setting('fsync') = 'on' RETURNING 1
+), order_keys AS (
+    INSERT INTO $schema.checkback_order (group_id, topic, order_key, home, last_tx_id, updated_hour)
+    SELECT $group_id, unnest($order_topic), unnest($order_key), unnest($home), unnest($last_tx_id), unnest($hour)
+    WHERE EXISTS (SELECT FROM markers)
+    ON CONFLICT (group_id, topic, order_key)
+    DO UPDATE SET home = excluded.home, last_tx_id = excluded.last_tx_id, updated_hour = excluded.updated_hour)
+SELECT (SELECT id FROM $schema.checkback_database) AS database_id, (current_setting('fsync') = 'on')::int::bigint AS is_durable,
+    pg_postmaster_start_time()::text AS server,
+    CASE WHEN current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN set_config('synchronous_commit', 'on', true) END
+
+-- name: insert_tombstone
+-- A commit's wait for a standby has no timeout, so the checkback confirms the standby afterwards.
+INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic) SELECT $group_id, 2, $tx_id, $topic
+WHERE current_setting('fsync') = 'on' AND set_config('synchronous_commit', 'local', true) = 'local'
+ON CONFLICT (tx_id) DO NOTHING
+
+-- name: select_marker
+/*NO LOAD BALANCE*/ SELECT horizon_ms, (SELECT state::bigint FROM $schema.checkback_marker WHERE tx_id = $tx_id) AS state
+FROM $schema.checkback_cleaned WHERE producer_group = $group
+
+-- name: select_marker_states
+/*NO LOAD BALANCE*/ SELECT tx_id, state::bigint FROM $schema.checkback_marker WHERE tx_id = ANY ($tx_id)
+
+-- name: list_committed_markers
+/*NO LOAD BALANCE*/ SELECT tx_id, topic, message_keys FROM $schema.checkback_marker
+WHERE group_id = $group_id AND state = 1 AND tx_id > $after AND tx_id < $before ORDER BY tx_id LIMIT 10000
+
+-- name: list_newest_markers
+/*NO LOAD BALANCE*/ SELECT tx_id, group_id::bigint, state::bigint FROM $schema.checkback_marker
+WHERE tx_id < $before ORDER BY tx_id DESC LIMIT $limit
+
+-- name: raise_marker_horizon
+INSERT INTO $schema.checkback_cleaned AS c (producer_group, horizon_ms) VALUES ($group, $horizon_ms)
+ON CONFLICT (producer_group) DO UPDATE SET horizon_ms = greatest(c.horizon_ms, excluded.horizon_ms)
+
+-- name: find_old_marker
+/*NO LOAD BALANCE*/ SELECT tx_id AS age FROM $schema.checkback_marker
+WHERE tx_id >= $start AND tx_id < $end ORDER BY tx_id LIMIT 1 OFFSET $skipped
+
+-- name: delete_old_markers
+-- The condition comes twice, because the partitions of a table share their values of ctid. coalesce keeps it from choosing an index.
+DELETE FROM $schema.checkback_marker WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM $schema.checkback_marker WHERE tx_id >= $start AND tx_id < $end AND group_id = $group_id AND state = $state
+    ORDER BY tx_id LIMIT $limit FOR UPDATE SKIP LOCKED))
+AND coalesce(tx_id >= $start AND tx_id < $end AND group_id = $group_id AND state = $state, false)
+
+-- name: lock_order_keys
+-- A session that waits for a lock does not notice that its client has given up. A caller's transaction keeps its own setting.
+INSERT INTO $schema.checkback_order AS k (group_id, topic, order_key, updated_hour)
+SELECT $group_id, unnest($topic), unnest($order_key), $hour
+WHERE CASE WHEN $is_borrowed = 0 AND current_setting('lock_timeout') = '0' THEN set_config('lock_timeout', '50s', true) <> '' ELSE true END
+ON CONFLICT (group_id, topic, order_key) DO UPDATE SET home = k.home
+RETURNING topic, order_key, last_tx_id, home, (SELECT count(*) FROM $schema.checkback_direct_topic d
+    WHERE d.producer_group = $group AND convert_to(d.topic, 'UTF8') = k.topic) AS listed
+
+-- name: find_old_order_key
+/*NO LOAD BALANCE*/ SELECT updated_hour::bigint AS age FROM $schema.checkback_order
+WHERE updated_hour >= $start AND updated_hour < $end ORDER BY updated_hour LIMIT 1 OFFSET $skipped
+
+-- name: delete_old_order_keys
+-- Within one hour, the pairs let the index skip the rows of other groups.
+DELETE FROM $schema.checkback_order WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM $schema.checkback_order
+    WHERE (updated_hour, group_id) BETWEEN ($start, $group_id) AND ($end - 1, $group_id) AND group_id = $group_id
+    ORDER BY updated_hour LIMIT $limit FOR UPDATE SKIP LOCKED))
+AND coalesce(updated_hour >= $start AND updated_hour < $end AND group_id = $group_id, false)
+
+-- name: select_topic_use
+/*NO LOAD BALANCE*/ SELECT
+    EXISTS (SELECT FROM $schema.checkback_direct_topic WHERE producer_group = $group AND topic = $topic)::int::bigint AS listed,
+    EXISTS (SELECT FROM $schema.checkback_outbox
+        WHERE producer_group = $group AND topic = $topic AND order_key IS NOT NULL)::int::bigint AS waiting,
+    EXISTS (SELECT FROM $schema.checkback_order
+        WHERE group_id = $group_id AND topic = convert_to($topic, 'UTF8') AND length(last_tx_id) > 0)::int::bigint AS published
+
+-- name: insert_direct_topic
+INSERT INTO $schema.checkback_direct_topic (producer_group, topic) VALUES ($group, $topic) ON CONFLICT DO NOTHING
+
+-- name: delete_direct_topic
+DELETE FROM $schema.checkback_direct_topic WHERE producer_group = $group AND topic = $topic
+
+-- name: insert_outbox_row
+/*NO LOAD BALANCE*/ WITH message AS (
+    INSERT INTO $schema.checkback_outbox (id, created_ms, producer_group, topic, body, tag, message_keys, properties, delay_ms, order_key)
+    SELECT $id, $created_ms, $group, $topic, $body, $tag, $message_keys, $properties, $delay_ms, $order_key
+    FROM $schema.checkback_database WHERE id = $database_id)
+SELECT (SELECT id FROM $schema.checkback_database) AS database_id, pg_postmaster_start_time()::text AS server
+
+-- name: list_publishable_rows
+-- IS TRUE makes the planner hash the destinations.
+/*NO LOAD BALANCE*/ SELECT seq, producer_group, length(body)::bigint AS bytes FROM $schema.checkback_outbox o
+WHERE producer_group = ANY ($group) AND NOT is_rejected
+AND ($has_destination IS NULL OR $has_destination = ((convert_to(topic, 'UTF8') || CASE WHEN delay_ms IS NOT NULL THEN ' timers'
+    ELSE coalesce((SELECT btrim(' '::bytea || k.home, '0123456789') FROM $schema.checkback_order k
+        WHERE k.group_id = $group_id[array_position($group, o.producer_group)]
+        AND k.topic = convert_to(o.topic, 'UTF8') AND k.order_key = convert_to(o.order_key, 'UTF8')), ' ')
+    END IN (SELECT unnest($destination))) IS TRUE)::int)
+AND (order_key IS NULL OR NOT EXISTS (SELECT FROM $schema.checkback_outbox r WHERE r.is_rejected = TRUE
+    AND r.order_key = o.order_key AND r.producer_group = o.producer_group AND r.topic = o.topic AND r.seq < o.seq))
+ORDER BY seq LIMIT $limit
+
+-- name: select_outbox_rows
+/*NO LOAD BALANCE*/ SELECT seq, id, created_ms, producer_group, topic, body, tag, message_keys, properties, delay_ms, order_key,
+    is_rejected::int::bigint, last_error, k.last_tx_id, k.home
+FROM $schema.checkback_outbox o LEFT JOIN LATERAL (SELECT last_tx_id, home FROM $schema.checkback_order
+    WHERE group_id = $group_id AND topic = convert_to(o.topic, 'UTF8') AND order_key = convert_to(o.order_key, 'UTF8') LIMIT 1) k ON true
+WHERE seq = ANY ($seq) AND producer_group = $group ORDER BY seq
+
+-- name: list_outbox_rows
+/*NO LOAD BALANCE*/ SELECT seq, id, created_ms, producer_group, topic, '' AS body, tag, message_keys, properties, delay_ms, order_key,
+    is_rejected::int::bigint, last_error
+FROM $schema.checkback_outbox WHERE seq > $after ORDER BY seq LIMIT $limit
+
+-- name: delete_outbox_rows
+DELETE FROM $schema.checkback_outbox WHERE seq = ANY ($seq) AND (convert_to(id, 'UTF8') IN (SELECT unnest($id))) IS TRUE
+
+-- name: discard_outbox_row
+DELETE FROM $schema.checkback_outbox WHERE seq = $seq
+
+-- name: set_outbox_error
+UPDATE $schema.checkback_outbox SET last_error = $error, is_rejected = ($is_rejected = 1)
+WHERE seq = $seq AND convert_to(id, 'UTF8') = $id AND NOT is_rejected
+
+-- name: clear_outbox_rejection
+UPDATE $schema.checkback_outbox SET is_rejected = FALSE, last_error = NULL WHERE seq = $seq AND is_rejected
+
+-- name: select_backlogs
+/*NO LOAD BALANCE*/ SELECT producer_group, count(*) AS waiting, count(*) FILTER (WHERE is_rejected) AS rejected,
+    (extract(epoch FROM now()) * 1000)::bigint - min(created_ms) AS age_ms
+FROM $schema.checkback_outbox GROUP BY producer_group
+
+-- name: select_leases
+-- A lease that ends too late was written before the clock was set back, and counts as expired.
+/*NO LOAD BALANCE*/ SELECT producer_group, holder FROM $schema.checkback_lease
+WHERE until_ms - (extract(epoch FROM now()) * 1000)::bigint BETWEEN 1 AND 2 * $duration_ms
+
+-- name: acquire_lease
+INSERT INTO $schema.checkback_lease AS l (producer_group, holder, until_ms)
+VALUES ($group, $holder, (extract(epoch FROM now()) * 1000)::bigint + $duration_ms)
+ON CONFLICT (producer_group) DO UPDATE SET holder = excluded.holder, until_ms = excluded.until_ms
+WHERE l.holder = excluded.holder OR l.until_ms - (extract(epoch FROM now()) * 1000)::bigint NOT BETWEEN 1 AND 2 * $duration_ms
+
+-- name: release_lease
+UPDATE $schema.checkback_lease SET until_ms = 0 WHERE producer_group = $group AND holder = $holder
+
+-- name: insert_inbox_rows
+-- With unnest, the planner would count the rows, and plan each call again. With NOT EXISTS, it might scan the table.
+-- A serializable read of the inbox would make unrelated deliveries fail.
+INSERT INTO $schema.checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
+SELECT $subscription_id[i], $now_ms, $born_ms[i], $row_key[i], $message_id[i] FROM generate_subscripts($row_key, 1) AS i
+WHERE current_setting('fsync') = 'on' AND CASE WHEN $earlier_key[i] IS NULL THEN true
+    WHEN current_setting('transaction_isolation') <> 'serializable'
+    THEN (SELECT 1 FROM $schema.checkback_inbox WHERE row_key = $earlier_key[i]) IS NULL END
+ON CONFLICT (row_key) DO NOTHING
+
+-- name: begin_inbox_probe
+SAVEPOINT checkback_probe;
+
+-- name: insert_inbox_probe
+INSERT INTO $schema.checkback_inbox (subscription_id, created_ms, born_ms, row_key) VALUES (0, 0, 0, $row_key) ON CONFLICT DO NOTHING
+
+-- name: end_inbox_probe
+ROLLBACK TO checkback_probe; RELEASE checkback_probe;
+
+-- name: select_inbox_rows
+/*NO LOAD BALANCE*/ SELECT row_key, message_id, created_ms, born_ms FROM $schema.checkback_inbox WHERE row_key IN ($row_key, $earlier_key)
+
+-- name: raise_inbox_born
+UPDATE $schema.checkback_inbox SET born_ms = greatest(born_ms, $born_ms) WHERE row_key = $row_key
+
+-- name: select_inbox_horizon
+/*NO LOAD BALANCE*/ SELECT horizon_ms FROM $schema.checkback_inbox_horizon
+WHERE subscription_id = $subscription_id AND allow_until_ms <= $now_ms
+
+-- name: raise_inbox_horizon
+INSERT INTO $schema.checkback_inbox_horizon AS h (subscription_id, horizon_ms) VALUES ($subscription_id, $horizon_ms)
+ON CONFLICT (subscription_id) DO UPDATE SET horizon_ms = greatest(h.horizon_ms, excluded.horizon_ms)
+
+-- name: select_last_subscription
+/*NO LOAD BALANCE*/ SELECT subscription_id FROM $schema.checkback_inbox
+WHERE subscription_id BETWEEN $first AND $last ORDER BY subscription_id DESC LIMIT 1
+
+-- name: list_newest_inbox_rows
+/*NO LOAD BALANCE*/ SELECT created_ms, born_ms FROM $schema.checkback_inbox
+WHERE subscription_id = $subscription_id AND created_ms < $before ORDER BY created_ms DESC LIMIT $limit
+
+-- name: find_old_inbox_row
+/*NO LOAD BALANCE*/ SELECT created_ms AS age FROM $schema.checkback_inbox
+WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end ORDER BY created_ms LIMIT 1 OFFSET $skipped
+
+-- name: delete_old_inbox_rows
+DELETE FROM $schema.checkback_inbox WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM $schema.checkback_inbox
+    WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end AND born_ms >= 0 AND born_ms < $horizon_ms
+    ORDER BY created_ms LIMIT $limit FOR UPDATE SKIP LOCKED))
+AND coalesce(subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end
+    AND born_ms >= 0 AND born_ms < $horizon_ms, false)
+
+-- name: select_retentions
+/*NO LOAD BALANCE*/ SELECT consumer_group, retention_ms FROM $schema.checkback_inbox_group
+
+-- name: set_retention
+INSERT INTO $schema.checkback_inbox_group (consumer_group, retention_ms) VALUES ($group, $retention_ms)
+ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = excluded.retention_ms
