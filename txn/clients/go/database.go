@@ -32,6 +32,8 @@ var (
 	errReadOnly    = errors.New("the server is read-only")
 	errNoStandby   = errors.New("no synchronous standby has confirmed the commit: start the standby, " +
 		"and on PostgreSQL grant pg_read_all_stats to this role")
+	errNoSchema = errors.New("checkback_inbox is missing: " + migrationAdvice + ". If several schemas have it, " +
+		"set the search_path in the connection's options or on its role")
 	errEndedEarly = errors.New("the transaction has ended early (a handler must not commit, roll back or swallow an SQL error)")
 	// errDuplicateInBatch splits a batch, because no portable statement says which rows an insert has skipped.
 	errDuplicateInBatch = errors.New("the batch has a duplicate")
@@ -63,6 +65,8 @@ type database[T any] struct {
 	pool    DBAdapter[T]
 	dialect Dialect
 	config  InboxConfig
+	// schema is the quoted schema that all statements name, whatever a handler sets on its session. The first check finds it.
+	schema atomic.Pointer[string]
 	// checked is nil after a failure.
 	checked        atomic.Pointer[serverStatus]
 	abandonedCalls atomic.Int32
@@ -74,6 +78,7 @@ type transaction[T any] struct {
 	user    T
 	adapter TxAdapter
 	dialect Dialect
+	schema  string
 	// expiry cancels ctx.
 	expiry        *time.Timer
 	isInserting   atomic.Bool
@@ -82,6 +87,11 @@ type transaction[T any] struct {
 
 // check fails unless a commit would be durable, on a primary, and confirmed by its standbys.
 func (d *database[T]) check(ctx context.Context) (*serverStatus, error) {
+	if d.dialect != SQLite && d.schema.Load() == nil {
+		if err := d.transact(ctx, TxOptions{}, d.findSchema); err != nil {
+			return nil, err
+		}
+	}
 	var status serverStatus
 	err := d.transact(ctx, TxOptions{}, func(tx *transaction[T]) (err error) {
 		// This matches no row, but needs the table and a writable server.
@@ -102,6 +112,24 @@ func (d *database[T]) check(ctx context.Context) (*serverStatus, error) {
 	return &status, nil
 }
 
+func (d *database[T]) findSchema(tx *transaction[T]) error {
+	var schema string
+	for _, name := range []string{"only_schema", "default_role", "default_path", "schema"} {
+		if schema != "" {
+			break
+		}
+		if err := tx.query(name, nil, func(row Row) error { return row.Scan(&schema) }); err != nil {
+			return err
+		}
+	}
+	if schema == "" {
+		return errNoSchema
+	}
+	// Another worker may have been faster, and its handler may have changed this session.
+	d.schema.CompareAndSwap(nil, &schema)
+	return nil
+}
+
 // commit inserts the rows and runs effect in one transaction. Nothing may be acknowledged before confirm.
 func (d *database[T]) commit(ctx context.Context, rows []inboxRow, effect func(context.Context, T) error) (commitResult, error) {
 	status := d.checked.Load()
@@ -111,7 +139,7 @@ func (d *database[T]) commit(ctx context.Context, rows []inboxRow, effect func(c
 			return commitResult{}, err
 		}
 	}
-	end, _ := bind(d.dialect, "end")
+	end, _ := bind(d.dialect, "", "end")
 	for retries := 0; ; retries++ {
 		var isDuplicate bool
 		err := d.transact(ctx, TxOptions{Isolation: d.config.Isolation, AfterEnd: end}, func(tx *transaction[T]) (err error) {
@@ -172,6 +200,9 @@ func (d *database[T]) transact(ctx context.Context, options TxOptions, body func
 	defer cancel(nil)
 	tx := &transaction[T]{ctx: ctx, dialect: d.dialect, expiry: time.AfterFunc(stepTimeout, func() { cancel(errStepTimeout) })}
 	defer tx.expiry.Stop()
+	if schema := d.schema.Load(); schema != nil {
+		tx.schema = *schema
+	}
 	result := make(chan error, 1)
 	go func() {
 		err := errors.New("the handler has ended its goroutine")
@@ -301,7 +332,7 @@ func (tx *transaction[T]) status() (serverStatus, error) {
 }
 
 func (tx *transaction[T]) exec(name string, rows ...parameters) (int64, error) {
-	text, arguments := bind(tx.dialect, name, rows...)
+	text, arguments := bind(tx.dialect, tx.schema, name, rows...)
 	if text == "" {
 		return 0, nil
 	}
@@ -309,7 +340,7 @@ func (tx *transaction[T]) exec(name string, rows ...parameters) (int64, error) {
 }
 
 func (tx *transaction[T]) query(name string, rows []parameters, each func(Row) error) error {
-	text, arguments := bind(tx.dialect, name, rows...)
+	text, arguments := bind(tx.dialect, tx.schema, name, rows...)
 	if text == "" {
 		return nil
 	}

@@ -78,10 +78,12 @@ func isReadOnly(err error) bool {
 	return errors.Is(err, errReadOnly) || hasCode(err, "25006", "1290", "1792", "1836")
 }
 
+const migrationAdvice = "apply the migration that `txn-relay schema` prints, or start txn-relay with `--create-tables`"
+
 // explainMissingTable adds advice to a missing-table error. Other errors pass through.
 func explainMissingTable(err error) error {
 	if hasCode(err, "42P01", "1146") {
-		return fmt.Errorf("apply the migration that `txn-relay schema` prints, or start txn-relay with `--create-tables`: %w", err)
+		return fmt.Errorf("%s: %w", migrationAdvice, err)
 	}
 	return err
 }

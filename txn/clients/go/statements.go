@@ -21,6 +21,8 @@ var (
 	parameter    = regexp.MustCompile(`\$[a-z_]+`)
 )
 
+const schemaMark = "<schema>"
+
 // parameters has the values of a statement, or of one of its rows, by their names.
 type parameters map[string]any
 
@@ -40,8 +42,8 @@ type statement struct {
 // statements has at most one entry for each size of a batch.
 var statements sync.Map
 
-// bind returns a statement of the dialect's file with its arguments.
-func bind(dialect Dialect, name string, rows ...parameters) (string, []any) {
+// bind returns a statement of the dialect's file with its arguments. schema is quoted.
+func bind(dialect Dialect, schema, name string, rows ...parameters) (string, []any) {
 	key := statementKey{dialect, name, len(rows)}
 	cached, ok := statements.Load(key)
 	if !ok {
@@ -54,7 +56,7 @@ func bind(dialect Dialect, name string, rows ...parameters) (string, []any) {
 			arguments = append(arguments, row[name])
 		}
 	}
-	return found.text, arguments
+	return strings.ReplaceAll(found.text, schemaMark, schema), arguments
 }
 
 func parseStatement(key statementKey) statement {
@@ -62,6 +64,8 @@ func parseStatement(key statementKey) statement {
 	_, text, _ := strings.Cut(string(file), "-- name: "+key.name+"\n")
 	text, _, _ = strings.Cut(text, "-- name: ")
 	text = strings.TrimSpace(commentLine.ReplaceAllString(text, ""))
+	// The name of the schema is filled in later, because it may look like a parameter.
+	text = strings.ReplaceAll(text, "$schema", schemaMark)
 	var names []string
 	for _, name := range parameter.FindAllString(text, -1) {
 		names = append(names, name[1:])

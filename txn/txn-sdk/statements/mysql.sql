@@ -1,5 +1,9 @@
 -- The inbox's statements on MySQL and MariaDB. docs/reference/sql-contract.md says when each one runs.
--- `$name` is a parameter. A part in braces is repeated for each message, with commas between.
+-- `$schema` is the result of `schema`, and any other `$name` is a parameter. A part in braces is repeated for each message,
+-- with commas between.
+
+-- name: schema
+SELECT CAST(CONCAT('`', REPLACE(DATABASE(), '`', '``'), '`') AS CHAR) FROM DUAL WHERE DATABASE() IS NOT NULL
 
 -- name: durable
 -- MariaDB's 3 syncs once more than 1. Recovery reads in the binary log whether a transaction committed.
@@ -29,24 +33,24 @@ SET @checkback_wait_timeout = COALESCE(@checkback_wait_timeout, @@wait_timeout),
 -- name: insert
 -- The server cannot forbid a handler's commit. So born_ms is negative until `release`, and such a row proves no effect.
 -- IGNORE would also cut a long value, so the inbox checks lengths first.
-INSERT IGNORE INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
+INSERT IGNORE INTO $schema.checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
 VALUES {($subscription_id, $now_ms, 0 - $born_ms, $row_key, $message_id)}
 
 -- name: retain
 -- MySQL shows a commit before it is on disk and on the replica. This always changes the row, so that its own commit waits for both.
-UPDATE checkback_inbox SET born_ms = GREATEST(born_ms, $born_ms), created_ms = created_ms + 1
+UPDATE $schema.checkback_inbox SET born_ms = GREATEST(born_ms, $born_ms), created_ms = created_ms + 1
 WHERE row_key = $row_key AND born_ms >= 0
 
 -- name: horizon
-SELECT horizon_ms FROM checkback_inbox_horizon
+SELECT horizon_ms FROM $schema.checkback_inbox_horizon
 WHERE subscription_id = $subscription_id AND horizon_ms > $born_ms AND allow_until_ms <= $now_ms
 
 -- name: release
-UPDATE checkback_inbox FORCE INDEX (PRIMARY) SET born_ms = -born_ms WHERE born_ms < 0 AND row_key IN ({$row_key})
+UPDATE $schema.checkback_inbox FORCE INDEX (PRIMARY) SET born_ms = -born_ms WHERE born_ms < 0 AND row_key IN ({$row_key})
 
 -- name: end
 -- The timeout would otherwise close the connection while it is idle in its pool.
 SET SESSION wait_timeout = CAST(COALESCE(@checkback_wait_timeout, @@wait_timeout) AS UNSIGNED), @checkback_wait_timeout = NULL
 
 -- name: select
-SELECT row_key FROM checkback_inbox WHERE born_ms >= 0 AND row_key IN ({$row_key})
+SELECT row_key FROM $schema.checkback_inbox WHERE born_ms >= 0 AND row_key IN ({$row_key})

@@ -1,6 +1,22 @@
 -- The inbox's statements on PostgreSQL. docs/reference/sql-contract.md says when each one runs.
--- `$name` is a parameter. A part in braces is repeated for each message, with commas between.
+-- `$schema` is the result of `schema`, and any other `$name` is a parameter. A part in braces is repeated for each message,
+-- with commas between.
 -- Without NO LOAD BALANCE, Pgpool-II may send a query to a standby that lags.
+
+-- name: only_schema
+-- Selects no row if there is a choice. A pool may have put this schema on the path, and a handler any other one.
+/*NO LOAD BALANCE*/ SELECT quote_ident(min(schemaname)) FROM pg_tables WHERE tablename = 'checkback_inbox'
+HAVING count(*) = 1 AND bool_and(schemaname = ANY (current_schemas(false)))
+
+-- name: default_role
+SET LOCAL role TO DEFAULT
+
+-- name: default_path
+SET LOCAL search_path TO DEFAULT
+
+-- name: schema
+/*NO LOAD BALANCE*/ SELECT quote_ident(schemaname) FROM pg_tables WHERE tablename = 'checkback_inbox'
+AND schemaname = ANY (current_schemas(false)) ORDER BY array_position(current_schemas(false), schemaname) LIMIT 1
 
 -- name: durable
 /*NO LOAD BALANCE*/ SELECT 1 WHERE current_setting('fsync') = 'on'
@@ -27,14 +43,14 @@ WHERE is_standby OR names <> ''
 FROM (VALUES ('statement_timeout'), ('idle_in_transaction_session_timeout')) AS timeouts (name)
 
 -- name: insert
-INSERT INTO checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
+INSERT INTO $schema.checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
 VALUES {($subscription_id, $now_ms, $born_ms, $row_key, $message_id)} ON CONFLICT (row_key) DO NOTHING
 
 -- name: retain
-UPDATE checkback_inbox SET born_ms = $born_ms WHERE row_key = $row_key AND born_ms < $born_ms
+UPDATE $schema.checkback_inbox SET born_ms = $born_ms WHERE row_key = $row_key AND born_ms < $born_ms
 
 -- name: horizon
-/*NO LOAD BALANCE*/ SELECT horizon_ms FROM checkback_inbox_horizon
+/*NO LOAD BALANCE*/ SELECT horizon_ms FROM $schema.checkback_inbox_horizon
 WHERE subscription_id = $subscription_id AND horizon_ms > $born_ms AND allow_until_ms <= $now_ms
 
 -- name: guard
@@ -45,4 +61,4 @@ DECLARE checkback_handler CURSOR WITH HOLD FOR SELECT concat('checkback: a handl
 CLOSE checkback_handler
 
 -- name: select
-/*NO LOAD BALANCE*/ SELECT row_key FROM checkback_inbox WHERE row_key IN ({$row_key})
+/*NO LOAD BALANCE*/ SELECT row_key FROM $schema.checkback_inbox WHERE row_key IN ({$row_key})

@@ -64,6 +64,7 @@ class _Transaction:
     connection: Any
     sql: _sql.Transaction
     dialect: _sql.Dialect
+    schema: str
 
     async def write(self, name: str, *rows: Parameters) -> int:
         return await self.sql.write(*self._bind(name, rows))
@@ -83,10 +84,12 @@ class _Transaction:
 
     def _bind(self, name: str, rows: Sequence[Parameters]) -> tuple[str, Parameters]:
         statement = _sql.inbox_statements(self.dialect)[name]
+        # Django's `deliver` runs no check, and uses the tables of its session.
+        prefix = f"{self.schema}." if self.schema else ""
         if "{" not in statement:
-            return statement, rows[0] if "$" in statement else {}
+            return statement.replace("$schema.", prefix), rows[0] if "$" in statement else {}
         parameters = {f"{key}_{index}": value for index, row in enumerate(rows) for key, value in row.items()}
-        return _sql.repeat(statement, len(rows)), parameters
+        return _sql.repeat(statement, len(rows)).replace("$schema.", prefix), parameters
 
 
 @dataclass(eq=False)
@@ -95,6 +98,7 @@ class Database:
     isolation: _sql.Isolation | None
     timeout_s: float
     is_async: bool
+    _schema: str = ""
     _epoch: int | None = None
     _checked_at: float = -math.inf
 
@@ -103,6 +107,10 @@ class Database:
 
     async def check(self, call: Call) -> None:
         """Fails unless a commit would be durable, on a primary, and confirmed by its standbys."""
+        if not self._schema:
+            schema = await self._find_schema(call)
+            # Another worker may have been faster, and its handler may have changed this session.
+            self._schema = self._schema or schema
         async with self._transaction(call) as transaction:
             # This matches no row, but needs the table and a writable server.
             await transaction.write("retain", {"row_key": b"", "born_ms": 0})
@@ -160,6 +168,23 @@ class Database:
                 status = await transaction.status()
             raise DatabaseUnavailableError(_NO_STANDBY)
 
+    async def _find_schema(self, call: Call) -> str:
+        """Returns the quoted schema that all statements name, whatever a handler sets on its session."""
+        async with self._transaction(call) as transaction:
+            if transaction.dialect == "sqlite":
+                return "main"
+            if transaction.dialect == "postgres":
+                if only := await transaction.select("only_schema"):
+                    return str(only[0][0])
+                await transaction.write("default_role")
+                await transaction.write("default_path")
+            if not (found := await transaction.select("schema")):
+                raise SetupError(
+                    f"checkback_inbox is missing: {_sql.MIGRATION_ADVICE}. If several schemas have it, "
+                    "set the search_path in the connection's options or on its role"
+                )
+            return str(found[0][0])
+
     async def _begin(self, transaction: _Transaction) -> None:
         timeout = {"timeout_ms": math.ceil(self.timeout_s * 1000)}
         # SET TRANSACTION must be the first statement on PostgreSQL, and directly precede the first write on MySQL.
@@ -209,7 +234,7 @@ class Database:
                 sql = current_transaction(connection, self.is_async)
                 await self._enter(stack, transaction_block(connection))
                 try:
-                    yield _Transaction(connection, sql, await sql.join())
+                    yield _Transaction(connection, sql, await sql.join(), self._schema)
                 except Exception as error:
                     failure = error
                     is_read_only = _sql.has_code(error, _sql.READ_ONLY)

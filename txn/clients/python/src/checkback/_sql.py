@@ -12,6 +12,9 @@ Dialect = Literal["postgres", "mysql", "sqlite"]
 Isolation = Literal["read committed", "repeatable read", "serializable"]
 Parameters = Mapping[str, bytes | str | int | None]
 
+# The quoted name of a schema may contain a dollar sign.
+_QUOTED_NAME_OR_PARAMETER = re.compile(r'"[^"]*"|`[^`]*`|\$(\w+)')
+
 # The keys are the names of SQLAlchemy's dialects and of Django's vendors.
 DIALECTS: Mapping[str, Dialect] = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
 
@@ -130,11 +133,16 @@ def repeat(statement: str, count: int) -> str:
     """Repeats the part in braces. Its parameters get the number of their row, as in `$row_key_0`."""
 
     def copies(part: re.Match[str]) -> str:
-        return ", ".join(re.sub(r"\$\w+", rf"\g<0>_{index}", part[1]) for index in range(count))
+        return ", ".join(replace_parameters(part[1], rf"$\1_{index}") for index in range(count))
 
     return re.sub(r"\{(.*?)\}", copies, statement)
 
 
 @lru_cache
 def to_pyformat(statement: str) -> str:
-    return re.sub(r"\$(\w+)", r"%(\1)s", statement.replace("%", "%%"))
+    return replace_parameters(statement.replace("%", "%%"), r"%(\1)s")
+
+
+def replace_parameters(statement: str, template: str) -> str:
+    """The first group of the template is the parameter's name."""
+    return _QUOTED_NAME_OR_PARAMETER.sub(lambda found: found.expand(template) if found[1] else found[0], statement)

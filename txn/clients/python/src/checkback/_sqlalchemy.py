@@ -1,6 +1,5 @@
 """Runs the contract's statements on a synchronous or asynchronous session or connection of SQLAlchemy 2."""
 
-import re
 from collections.abc import Callable
 from contextlib import closing
 from functools import lru_cache, partial
@@ -12,7 +11,7 @@ from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import Session
 
 from ._errors import CheckbackError, NoTransactionError, SetupError
-from ._sql import Dialect, Parameters, Transaction, dialect_of
+from ._sql import Dialect, Parameters, Transaction, dialect_of, replace_parameters
 
 T = TypeVar("T")
 
@@ -65,7 +64,7 @@ class SqlAlchemyTransaction(Transaction):
 
 @lru_cache
 def _clause(statement: str) -> TextClause:
-    return text(re.sub(r"\$(\w+)", r":\1", statement.replace(":", r"\:"))).execution_options(preserve_rowcount=True)
+    return text(replace_parameters(statement.replace(":", r"\:"), r":\1")).execution_options(preserve_rowcount=True)
 
 
 def _connection_of(session: Session) -> Connection:

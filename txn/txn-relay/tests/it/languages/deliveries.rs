@@ -6,7 +6,7 @@ use mq_test_support::{equal, eventually};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::service::Variant;
 
-use super::database::ServiceDatabase;
+use super::database::{AnyPool, ServiceDatabase, schema};
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::{in_each_language, on_postgres, test_rows};
 
@@ -30,6 +30,15 @@ test_rows!(message_is_not_acknowledged_if_its_handler_breaks_the_transaction:
     python_on_mysql(PYTHON_SQLALCHEMY, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
     rust_on_postgres(RUST, Postgres, &[super::FAILING_QUERY]),
     rust_on_mysql(RUST, MySql, &["ROLLBACK"]),
+);
+// These variants keep their connections. The driver for psycopg opens one for each transaction.
+test_rows!(schema_that_a_handler_leaves_on_its_session_repeats_no_effect:
+    spring_on_postgres(SPRING_JPA, Postgres),
+    spring_on_mysql(SPRING_JDBC, MySql),
+    go_on_postgres(GO_PGX, Postgres),
+    go_on_mysql(GO_SQL, MySql),
+    python_on_postgres(PYTHON_DJANGO, Postgres),
+    python_on_mysql(PYTHON_SQLALCHEMY, MySql),
 );
 test_rows!(message_is_not_acknowledged_with_a_part_of_its_effect:
     spring(SPRING_JDBC, MySql),
@@ -112,6 +121,29 @@ async fn message_is_not_acknowledged_if_its_handler_breaks_the_transaction(
     let _service = deployment.consumer(variant, "consume").await;
     deployment.wait_for_dead_letters(&["0", "1", "2"][..statements.len()]).await;
     assert_eq!(deployment.database.effects().await, [""; 0]);
+}
+
+/// Two tenants have the inbox's tables, and share the table of effects.
+async fn schema_that_a_handler_leaves_on_its_session_repeats_no_effect(variant: Variant, kind: DatabaseKind) {
+    let deployment = start(kind).await;
+    let database = &deployment.database;
+    let name = &database.name;
+    let home = if kind == DatabaseKind::Postgres { "public" } else { name };
+    let switch = |tenant: usize| match kind {
+        DatabaseKind::Postgres => format!("SET search_path = {name}_{tenant}"),
+        _ => format!("USE {name}_{tenant}"),
+    };
+    for tenant in 0..2 {
+        let view = format!("CREATE VIEW effects AS SELECT * FROM {home}.effects");
+        let script = format!("CREATE SCHEMA {name}_{tenant}; {}; {view}; {}", switch(tenant), schema(kind, &[]));
+        AnyPool::open(kind, &database.url).execute(&script).await;
+    }
+    for number in 0..20 {
+        deployment.send(Message::new(TOPIC, number.to_string()).property("finally", switch(number % 2))).await;
+    }
+    let _service = deployment.consumer(variant, "consume").await;
+    database.wait_for_effects(0..20).await;
+    assert_eq!(database.texts("SELECT 'row' FROM checkback_inbox").await.len(), 20);
 }
 
 /// MySQL cannot forbid the commit. The handler then loses its connection.

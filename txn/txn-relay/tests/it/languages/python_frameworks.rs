@@ -75,6 +75,14 @@ async fn djangos_tests_publish_and_consume_on_sqlite_without_a_broker() {
     assert_eq!(service.run("django-test", "tests").await, "done");
 }
 
+test_rows!(djangos_tests_publish_and_consume_on_a_server: postgres(PYTHON_DJANGO, Postgres));
+
+async fn djangos_tests_publish_and_consume_on_a_server(variant: Variant, kind: DatabaseKind) {
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let mut service = deployment.driver(variant).await;
+    assert_eq!(service.run("django-test", "tests").await, "done");
+}
+
 test_rows!(misuse_is_rejected_with_advice:
     psycopg(PYTHON_PSYCOPG, Postgres),
     psycopg_async(PYTHON_PSYCOPG_ASYNC, Postgres),

@@ -18,10 +18,14 @@ enum Dialect {
     MYSQL("mysql.sql");
 
     private static final Pattern REPEATED_PART = Pattern.compile("\\{(.*)}");
-    private static final Pattern PARAMETER = Pattern.compile("\\$(\\w+)");
+    private static final Pattern PARAMETER = Pattern.compile("\\$(?!schema\\b)(\\w+)");
 
     /** A statement with JDBC's placeholders, and the names of one row's parameters. */
-    record Sql(String text, List<String> parameters) {}
+    record Sql(String text, List<String> parameters) {
+        String in(String quotedSchema) {
+            return text.replace("$schema", quotedSchema);
+        }
+    }
 
     private record Key(String name, int rows) {}
 

@@ -65,6 +65,8 @@ final class InboxDatabase {
     private final Database database;
     /** Runs its argument with the routing key of this shard. */
     private final Consumer<Runnable> route;
+    /** The quoted schema that all statements name, whatever a handler sets on its session. It is empty until the first check. */
+    private final AtomicReference<String> schema = new AtomicReference<>("");
     /** Null after a failure. */
     private volatile ServerStatus checked;
 
@@ -90,6 +92,11 @@ final class InboxDatabase {
 
     /** Fails unless a commit would be durable, on a primary, and confirmed by its standbys. Returns the server's epoch. */
     Long check(InboxCall call) {
+        if (schema.get().isEmpty()) {
+            var found = transact(call, TransactionDefinition.withDefaults(), this::findSchema);
+            // Another worker may have been faster, and its handler may have changed this session.
+            schema.updateAndGet(known -> known.isEmpty() ? found : known);
+        }
         var status = transact(call, TransactionDefinition.withDefaults(), jdbc -> {
             // This matches no row, but needs the table and a writable server.
             execute(jdbc, "retain", List.of(Map.of("row_key", new byte[0], "born_ms", 0L)));
@@ -143,6 +150,23 @@ final class InboxDatabase {
                 status = readStatus(jdbc);
             }
         });
+    }
+
+    private String findSchema(JdbcTemplate jdbc) {
+        if (database.dialect() == Dialect.POSTGRESQL) {
+            var only = query(jdbc, "only_schema", List.of(), (row, index) -> row.getString(1));
+            if (!only.isEmpty()) {
+                return only.get(0);
+            }
+            execute(jdbc, "default_role", List.of());
+            execute(jdbc, "default_path", List.of());
+        }
+        var found = query(jdbc, "schema", List.of(), (row, index) -> row.getString(1));
+        if (found.isEmpty()) {
+            throw new DatabaseUnavailableException("checkback_inbox is missing: " + Database.MIGRATION_ADVICE
+                    + ". If several schemas have it, set the search_path in the connection's options or on its role", null);
+        }
+        return found.get(0);
     }
 
     /** Returns false for a duplicate. */
@@ -290,7 +314,7 @@ final class InboxDatabase {
     /** Returns the number of changed rows. */
     private int execute(JdbcTemplate jdbc, String name, List<Map<String, Object>> rows) {
         var sql = database.dialect().statement(name, rows.size());
-        return jdbc.execute(sql.text(), (PreparedStatement statement) -> {
+        return jdbc.execute(sql.in(schema.get()), (PreparedStatement statement) -> {
             bind(statement, sql, rows);
             statement.execute();
             return statement.getUpdateCount();
@@ -299,7 +323,7 @@ final class InboxDatabase {
 
     private <T> List<T> query(JdbcTemplate jdbc, String name, List<Map<String, Object>> rows, RowMapper<T> mapper) {
         var sql = database.dialect().statement(name, rows.size());
-        return jdbc.query(sql.text(), statement -> bind(statement, sql, rows), mapper);
+        return jdbc.query(sql.in(schema.get()), statement -> bind(statement, sql, rows), mapper);
     }
 
     private static void bind(PreparedStatement statement, Dialect.Sql sql, List<Map<String, Object>> rows) throws SQLException {
