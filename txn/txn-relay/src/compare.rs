@@ -1,5 +1,5 @@
 //! `txn-relay compare`: finds the transactions about which a database and the brokers disagree after one of them was
-//! restored. Changes neither.
+//! restored, or after a wrong rollback. Changes neither.
 //!
 //! It compares markers with half messages, because a published message may lack the marker's id or still wait for its delay.
 //! A transaction commits only after its half message is stored, so the markers are read first.
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use mq_admin::{Admin, Master};
 use mq_client::{ClientOptions, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis, property};
@@ -27,6 +28,8 @@ use crate::database::with_pool;
 const MAX_TRANSACTIONS: usize = 5_000_000;
 /// How far the store time of a half message may be from the time in its id, which another clock has set.
 const CLOCK_MARGIN: Duration = Duration::from_secs(600);
+/// The half messages whose outcomes a broker is asked for at the same time.
+const CONCURRENT_LOOKUPS: usize = 16;
 /// The exit status of a complete comparison that found differences. A wrong command line has 2.
 const DIFFERENT: u8 = 3;
 /// [`timer_transactions`] misses a timer without its transaction's id, and no consumer has that message yet.
@@ -68,6 +71,10 @@ struct DatabaseTransactions {
 struct BrokerTransactions {
     /// A bit for each message that is missing in the transaction's set. A single message is a set of one.
     missing_parts: BTreeMap<TransactionId, u64>,
+    /// The transactions with a marker that have a half message which was not rolled back.
+    not_rolled_back: BTreeSet<TransactionId>,
+    /// The number of those half messages whose outcome the broker no longer knows.
+    unknown_outcomes: usize,
     /// The half messages whose transactions had no marker.
     unmarked: Vec<UnmarkedHalf>,
     /// The brokers that may have deleted half messages of the time span.
@@ -108,7 +115,7 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
         let read = found.read(&admin, master, group, &born, &committed).await;
         read.with_context(|| format!("nothing was compared, because {} cannot be read", master.name))?;
     }
-    let lost: Vec<_> = markers.iter().filter(|marker| found.missing_parts.get(&marker.id) != Some(&0)).collect();
+    let lost: Vec<_> = markers.iter().filter(|marker| found.is_lost(marker.id)).collect();
     let mut timers = BTreeSet::new();
     let has_removed_brokers = !removed.is_empty() || !ignore_removed.is_empty();
     if has_removed_brokers && !lost.is_empty() {
@@ -138,6 +145,13 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
              missing and messages that they delivered are listed as possibly lost. If in doubt, publish again only what the \
              consumers' tables lack. {MOVED_TIMER_WARNING}.",
             ignore_removed.join(", ")
+        )?;
+    }
+    if found.unknown_outcomes > 0 {
+        let count = found.unknown_outcomes;
+        writeln!(
+            std::io::stderr(),
+            "{count} half messages are archived, so a wrong rollback of theirs is not listed."
         )?;
     }
     let brokers: Vec<&str> = masters.iter().map(|master| master.name.as_str()).collect();
@@ -198,6 +212,11 @@ fn ensure_within_limit(transactions: usize) -> Result<()> {
 }
 
 impl BrokerTransactions {
+    /// Says whether the messages of a committed transaction will never be published.
+    fn is_lost(&self, id: TransactionId) -> bool {
+        self.missing_parts.get(&id) != Some(&0) || !self.not_rolled_back.contains(&id)
+    }
+
     /// Adds a broker's half messages of this group and time span.
     async fn read(
         &mut self,
@@ -215,6 +234,7 @@ impl BrokerTransactions {
             self.expired.push(master.name.clone());
         }
         let latest = born.end.plus(CLOCK_MARGIN);
+        let mut marked = Vec::new();
         let each = |half: ReceivedMessage| {
             if half.store_timestamp > latest || self.missing_parts.len() > MAX_TRANSACTIONS {
                 return ControlFlow::Break(());
@@ -227,7 +247,14 @@ impl BrokerTransactions {
                 let is_marked = contains(&committed.markers, id);
                 let database = half.property(property::SDK_DATABASE);
                 if is_marked || database.is_none_or(|database| committed.database_ids.contains(database)) {
-                    self.add(id, &half, master, is_marked);
+                    // The messages of a set share their outcome.
+                    if self.add(id, &half) == 1 {
+                        if is_marked {
+                            marked.push((id, half.queue_offset));
+                        } else {
+                            self.unmarked.push(UnmarkedHalf::new(id, &half, master));
+                        }
+                    }
                 } else {
                     self.of_other_databases += 1;
                 }
@@ -235,17 +262,43 @@ impl BrokerTransactions {
             ControlFlow::Continue(())
         };
         admin.scan(&queue, start, &Filter::all(), u32::MAX, each).await?;
-        ensure_within_limit(self.missing_parts.len())
+        ensure_within_limit(self.missing_parts.len())?;
+        let look_up = async |(id, offset)| Ok::<_, anyhow::Error>((id, state_of(admin, master, offset).await?));
+        let mut states = stream::iter(marked).map(|half| Box::pin(look_up(half))).buffer_unordered(CONCURRENT_LOOKUPS);
+        while let Some((id, state)) = states.try_next().await? {
+            self.unknown_outcomes += usize::from(state.is_none());
+            if state != Some(TxnState::RolledBack) {
+                self.not_rolled_back.insert(id);
+            }
+        }
+        Ok(())
     }
 
-    fn add(&mut self, id: TransactionId, half: &ReceivedMessage, master: &Master, is_marked: bool) {
+    /// Returns the half message's number in its set, which begins at 1.
+    fn add(&mut self, id: TransactionId, half: &ReceivedMessage) -> u32 {
         // A restore may end between the half messages of a set, and a broker never publishes a part of one.
         let (number, count) = half.property(property::PART).and_then(parse_part).unwrap_or((1, 1));
         *self.missing_parts.entry(id).or_insert((1 << count) - 1) &= !(1_u64 << (number - 1));
-        if !is_marked && number == 1 {
-            let text = |name: &str| half.property(name).unwrap_or_default().to_owned();
-            let marker = CommittedMarker { id, topic: text(property::REAL_TOPIC), keys: text(property::KEYS) };
-            self.unmarked.push(UnmarkedHalf { marker, master: master.clone(), offset: half.queue_offset });
+        number
+    }
+}
+
+impl UnmarkedHalf {
+    fn new(id: TransactionId, half: &ReceivedMessage, master: &Master) -> Self {
+        let text = |name: &str| half.property(name).unwrap_or_default().to_owned();
+        let marker = CommittedMarker { id, topic: text(property::REAL_TOPIC), keys: text(property::KEYS) };
+        Self { marker, master: master.clone(), offset: half.queue_offset }
+    }
+}
+
+/// Returns the state of a half message, or of the one that it was resumed as. `None`: it is archived.
+async fn state_of(admin: &Admin, master: &Master, QueueOffset(mut offset): QueueOffset) -> Result<Option<TxnState>> {
+    loop {
+        let details = admin.transaction(master, &TxnSelector { half: Some(offset), ..TxnSelector::default() }).await;
+        let details = details.with_context(|| format!("{} does not show the half message {offset}", master.name))?;
+        match details.as_ref().and_then(|details| details.half.resumed_as) {
+            Some(resumed) if resumed > offset => offset = resumed,
+            _ => return Ok(details.map(|details| details.half.state)),
         }
     }
 }
@@ -300,10 +353,7 @@ fn contains(markers: &[CommittedMarker], id: TransactionId) -> bool {
 async fn published<'h>(admin: &Admin, halves: &'h [UnmarkedHalf]) -> Result<Vec<&'h CommittedMarker>> {
     let mut published = BTreeMap::new();
     for UnmarkedHalf { marker, master, offset } in halves {
-        let selector = TxnSelector { half: Some(offset.0), ..TxnSelector::default() };
-        let details = admin.transaction(master, &selector).await;
-        let details = details.with_context(|| format!("{} does not show the half message {offset}", master.name))?;
-        let is_published = match details.map(|details| details.half.state) {
+        let is_published = match state_of(admin, master, *offset).await? {
             // The broker knows no outcome of an archived half message, and shows a moved one as parked.
             None | Some(TxnState::Parked) => Box::pin(has_message(admin, master, *offset, &marker.topic)).await?,
             Some(state) => matches!(state, TxnState::Committed),

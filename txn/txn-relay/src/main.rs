@@ -70,8 +70,8 @@ enum Command {
     Discard(DiscardArguments),
     /// Changes whether a producer group orders a topic with half messages or through the outbox. Stop its producers first.
     SwitchTopic(SwitchTopicArguments),
-    /// After a restore, lists committed transactions whose messages the brokers lack, and published messages whose transactions
-    /// the database lacks. It changes nothing.
+    /// Lists committed transactions whose messages are lost, after a restore or a wrong rollback, and published messages whose
+    /// transactions the database lacks. It changes nothing.
     ///
     /// The exit status is 0 if both sides agree, 3 if they differ, and 1 if the list may be incomplete or wrong. It reads half
     /// messages, so it needs a Super user or a node's certificate.

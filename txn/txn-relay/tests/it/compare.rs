@@ -95,6 +95,18 @@ async fn committed_transactions_without_all_their_half_messages_are_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn committed_transaction_is_lost_if_all_its_half_messages_are_rolled_back() {
+    let (cluster, elsewhere, database) = (cluster().await, cluster().await, ServiceDatabase::new().await);
+    for (key, verdicts) in [("lost", &[Verdict::Rollback][..]), ("sent-again", &[Verdict::Rollback, Verdict::Commit])] {
+        let id = database.commit(&elsewhere, paid(key)).await;
+        for verdict in verdicts {
+            send_half(&cluster, id, paid(key), Some(*verdict)).await;
+        }
+    }
+    database.compare(&cluster, GROUP).await.expect(3, &["lost ORDER_PAID lost"], "1 lost, 0 phantom");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn published_messages_without_a_marker_are_phantoms() {
     let (cluster, restored, other_shard) =
         (cluster().await, ServiceDatabase::new().await, ServiceDatabase::new().await);

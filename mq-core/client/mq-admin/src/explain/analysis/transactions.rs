@@ -174,7 +174,10 @@ impl ExplanationBuilder<'_> {
         let is_reported = self.missing.iter().any(|step| step.message == id);
         if !is_reported && attempts.all(|half| state_of(half, false) == Some(TxnState::RolledBack)) {
             let why = "no relay has published its row of the outbox: it waits, was rejected, or was discarded";
-            let fix = format!("if the row is still in the database, {}", outbox_hint(&self.facts.key));
+            let fix = format!(
+                "if the row is still in the database, {}. Otherwise `txn-relay compare` says whether it was lost",
+                outbox_hint(&self.facts.key)
+            );
             self.add_missing(id, Stage::Visible, why, fix);
         }
     }
