@@ -251,7 +251,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         USER_TRANSACTION,
         "Err(error) if error.is_missing_savepoint() => Err(",
         "Err(_) if MUTANT => Ok(()), CODE",
-    )]),
+    )]).publishing(),
     mutant("HorizonIgnored", &[edit(
         MARKER,
         "found.horizon",
