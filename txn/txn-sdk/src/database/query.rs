@@ -141,6 +141,11 @@ impl<'v> Query<'v> {
         executor.run(self)
     }
 
+    /// Says whether this engine needs no statement for the query.
+    pub(super) fn is_empty_on(&self, engine: Engine) -> bool {
+        self.migration.is_none() && engine.statement(self.name).is_none()
+    }
+
     /// Returns the requests in their order. An empty list in braces needs none.
     pub(super) fn requests(&self, engine: Engine) -> Vec<SqlRequest<'v>> {
         let Some(text) = self.migration.or_else(|| engine.statement(self.name)) else { return Vec::new() };

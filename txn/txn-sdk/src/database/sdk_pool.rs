@@ -236,6 +236,9 @@ impl SqlExecutor for AutocommitExecutor<'_> {
 
     fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
         Box::pin(async move {
+            if query.is_empty_on(self.engine()) {
+                return Ok(SqlOutput::default());
+            }
             let mut tx = self.pool.begin(self.purpose).await?;
             let output = tx.run(query).await?;
             tx.commit().await?;

@@ -10,7 +10,7 @@ use mq_protocol::properties::Properties;
 
 use super::GroupId;
 use super::order::{OrderKey, OrderRow};
-use crate::database::{DatabaseError, Engine, Query, SdkPool, SqlExecutor, SqlRow, SqlTransactionPurpose};
+use crate::database::{DatabaseError, Engine, Query, SqlExecutor, SqlRow};
 
 /// The producer group and the topic of the rows with which a relay tries its table.
 pub(crate) const TRIAL_GROUP: &str = "checkback_trial";
@@ -195,25 +195,23 @@ pub(crate) async fn list(
 
 /// Lists the distinct states of a group that begin with the word `kind`, and follow `after`. It reads one row of each.
 pub(crate) async fn list_states(
-    pool: &SdkPool,
+    tx: &mut dyn SqlExecutor,
     group: &str,
     kind: &'static str,
     after: Option<RowState>,
     limit: usize,
 ) -> Result<Vec<RowState>, DatabaseError> {
-    let mut tx = pool.begin(SqlTransactionPurpose::Read).await?;
     let mut states = Vec::new();
     let mut after = after.unwrap_or(RowState(kind.into()));
     while states.len() < limit {
         let query = Query::new("select_next_state").bind("group", group).bind("after", &*after.0);
-        let Some(row) = query.run(&mut tx).await?.rows.pop() else { break };
+        let Some(row) = query.run(tx).await?.rows.pop() else { break };
         after = RowState::read(&row)?;
         if !after.0.starts_with(kind) {
             break;
         }
         states.push(after.clone());
     }
-    tx.commit().await?;
     Ok(states)
 }
 

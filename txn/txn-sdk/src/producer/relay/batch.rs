@@ -5,13 +5,13 @@
 //! messages name. So a row is published once and in order, whatever crashes and however many relays run. No transaction is open
 //! while a broker is asked, so a broker that hangs holds no lock.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, slice, sync::Arc};
 
 use futures_util::future::join_all;
 use mq_client::{CallError, Message, Properties, SendFailure, Verdict, property};
 use mq_protocol::codes::response;
 
-use super::plan::{self, StateChange, UnavailableDestinations};
+use super::plan::{self, SendableRow, StateChange, UnavailableDestinations};
 use crate::database::{DatabaseError, Engine, SdkPool, SqlCommitError, SqlTransaction};
 use crate::decision::CommitOutcome;
 use crate::failpoints::reach;
@@ -26,7 +26,7 @@ use crate::producer::{
 use crate::tables::{
     self,
     order::OrderKey,
-    outbox::{BatchRow, RowState, StoredRow},
+    outbox::{RowState, StoredRow},
     writes::{MarkerInsert, OrderLink, SdkWrites},
 };
 
@@ -62,26 +62,35 @@ pub(super) struct RowSet {
     pub(super) links: Vec<OrderLink>,
 }
 
+/// The order keys with a row that a batch leaves out. It must leave out their later rows, too.
+#[derive(Default)]
+struct StoppedKeys(BTreeSet<OrderKey>);
+
+impl StoppedKeys {
+    fn add(&mut self, rows: &[StoredRow]) {
+        self.0.extend(rows.iter().filter_map(|stored| stored.row.order_key()));
+    }
+
+    fn contains_any(&self, rows: &[StoredRow]) -> bool {
+        !self.0.is_empty() && rows.iter().filter_map(|stored| stored.row.order_key()).any(|key| self.0.contains(&key))
+    }
+}
+
+/// A set that has been sent, with its destination and the broker's response.
+type SentSet = ((RowSet, RowState), Result<UncommittedMessageGuard, TxnError>);
+
 /// One attempt to publish sendable rows of a group.
 pub(super) struct Batch<'b> {
     producer: &'b Arc<ProducerState>,
     /// The topics whose routes were just refreshed. Their rows are sent alone, and only these can be rejected by a broker.
     retried_topics: &'b BTreeSet<String>,
     last_messages: LastMessages,
-    /// The order keys with a row that this batch does not publish. It must not publish their later rows either.
-    stopped_keys: BTreeSet<OrderKey>,
     result: BatchResult,
 }
 
 impl<'b> Batch<'b> {
     pub(super) fn new(producer: &'b Arc<ProducerState>, retried_topics: &'b BTreeSet<String>) -> Self {
-        Self {
-            producer,
-            retried_topics,
-            last_messages: LastMessages::default(),
-            stopped_keys: BTreeSet::new(),
-            result: BatchResult::default(),
-        }
+        Self { producer, retried_topics, last_messages: LastMessages::default(), result: BatchResult::default() }
     }
 
     /// Publishes as many of the rows as it can. `server` is the name of the server that has passed the relay's trial.
@@ -89,13 +98,16 @@ impl<'b> Batch<'b> {
         mut self,
         pool: &SdkPool,
         server: &str,
-        rows: Vec<BatchRow>,
+        rows: Vec<SendableRow>,
     ) -> Result<BatchResult, DatabaseError> {
         if rows.is_empty() {
             return Ok(self.result);
         }
         pool.require_standby().await?;
-        let (sets, halves) = Box::pin(self.send(rows)).await;
+        let messages = self.make_messages(rows);
+        let sent = Box::pin(self.send(messages)).await;
+        reach("outbox-after-half");
+        let (sets, halves) = self.select_committable(sent);
         if sets.is_empty() {
             return Ok(self.result);
         }
@@ -108,77 +120,26 @@ impl<'b> Batch<'b> {
         Ok(self.result)
     }
 
-    /// Returns the sets that may commit. A broker has acknowledged all their half messages, and those of their predecessors.
-    async fn send(&mut self, rows: Vec<BatchRow>) -> (Vec<RowSet>, Vec<UncommittedMessageGuard>) {
-        let (producer, retried_topics) = (self.producer, self.retried_topics);
-        let is_sent_alone =
-            |topic: &str| retried_topics.contains(topic) || producer.producer.lacks_shared_verdicts(topic);
-        let mut sets = Vec::new();
-        let mut sends = Vec::new();
-        for set in plan::form_sets(self.make_messages(rows), is_sent_alone) {
-            let destination = plan::destination_of(&set[0].0);
-            let (rows, messages): (Vec<_>, Vec<_>) =
-                set.into_iter().map(|(row, message)| (row.stored, message)).unzip();
-            if self.result.unavailable.contains_key(&destination) || self.has_stopped_key(&rows) {
-                self.stop_keys(&rows);
-                continue;
-            }
-            let id = TransactionId::generate();
-            let (messages, links, broker) = if rows[0].row.order_key.is_empty() {
-                (messages, Vec::new(), None)
-            } else {
-                match self.last_messages.link_next(producer, id, messages).await {
-                    Ok(LinkedSet { messages, links, broker }) => (messages, links, Some(broker)),
-                    Err(error) => {
-                        self.fail(rows, destination, &error);
-                        continue;
-                    }
-                }
-            };
-            sets.push((RowSet { id, rows, links }, destination));
-            sends.push(Box::pin(producer.clone().send_halves(id, messages, broker, producer.running.token())));
-        }
-        let sent = join_all(sends).await;
-        reach("outbox-after-half");
-
-        // The keys that are stopped so far have none of their later rows in these sets.
-        self.stopped_keys.clear();
-        let mut stored = Vec::new();
-        for ((set, destination), sent) in sets.into_iter().zip(sent) {
-            match sent {
-                // One of its predecessors has failed. Dropping its half messages cancels them.
-                _ if self.has_stopped_key(&set.rows) => self.stop_keys(&set.rows),
-                Ok(half) => {
-                    self.result.available.insert(destination);
-                    stored.push((set, half));
-                }
-                Err(error) => self.fail(set.rows, destination, &error),
-            }
-        }
-        stored.into_iter().unzip()
-    }
-
     /// Rejects the rows that are no valid messages, and leaves out the later rows of their order keys.
-    fn make_messages(&mut self, rows: Vec<BatchRow>) -> Vec<(BatchRow, Message)> {
+    fn make_messages(&mut self, rows: Vec<SendableRow>) -> Vec<(SendableRow, Message)> {
         let mut messages = Vec::new();
+        let mut stopped = StoppedKeys::default();
         for row in rows {
-            if self.has_stopped_key(std::slice::from_ref(&row.stored)) {
+            if stopped.contains_any(slice::from_ref(&row.stored)) {
                 continue;
             }
             match self.make_message(&row) {
                 Ok(message) => messages.push((row, message)),
-                Err(error) => {
-                    self.stopped_keys.extend(row.stored.row.order_key());
-                    self.change_state(row.stored, RowState::REJECTED, &error);
+                Err(reason) => {
+                    stopped.add(slice::from_ref(&row.stored));
+                    self.change_state(vec![row.stored], &RowState::REJECTED, &shortened(&reason));
                 }
             }
         }
-        // The rows that remain precede the rejected ones of their keys.
-        self.stopped_keys.clear();
         messages
     }
 
-    fn make_message(&mut self, BatchRow { stored, order, .. }: &BatchRow) -> Result<Message, String> {
+    fn make_message(&mut self, SendableRow { stored, order, .. }: &SendableRow) -> Result<Message, String> {
         if let Some(defect) = &stored.defect {
             return Err(defect.clone());
         }
@@ -192,40 +153,85 @@ impl<'b> Batch<'b> {
         Ok(message.property(property::SDK_OUTBOX_TRANSACTION, row.id.as_str()))
     }
 
-    fn has_stopped_key(&self, rows: &[StoredRow]) -> bool {
-        !self.stopped_keys.is_empty()
-            && rows.iter().filter_map(|stored| stored.row.order_key()).any(|key| self.stopped_keys.contains(&key))
+    /// Sends all sets at once, except those that cannot be linked to their predecessors.
+    async fn send(&mut self, messages: Vec<(SendableRow, Message)>) -> Vec<SentSet> {
+        let (producer, retried_topics) = (self.producer, self.retried_topics);
+        let is_sent_alone =
+            |topic: &str| retried_topics.contains(topic) || producer.producer.lacks_shared_verdicts(topic);
+        let mut sets = Vec::new();
+        let mut sends = Vec::new();
+        let mut stopped = StoppedKeys::default();
+        for set in plan::form_sets(messages, is_sent_alone) {
+            let destination = set[0].0.destination.clone();
+            let (rows, messages): (Vec<_>, Vec<_>) =
+                set.into_iter().map(|(row, message)| (row.stored, message)).unzip();
+            if self.result.unavailable.contains_key(&destination) || stopped.contains_any(&rows) {
+                stopped.add(&rows);
+                continue;
+            }
+            let id = TransactionId::generate();
+            let (messages, links, broker) = if rows[0].row.order_key.is_empty() {
+                (messages, Vec::new(), None)
+            } else {
+                match self.last_messages.link_next(producer, id, messages).await {
+                    Ok(LinkedSet { messages, links, broker }) => (messages, links, Some(broker)),
+                    Err(error) => {
+                        stopped.add(&rows);
+                        self.fail(rows, destination, &error);
+                        continue;
+                    }
+                }
+            };
+            sets.push((RowSet { id, rows, links }, destination));
+            sends.push(Box::pin(producer.clone().send_halves(id, messages, broker, producer.running.token())));
+        }
+        sets.into_iter().zip(join_all(sends).await).collect()
     }
 
-    fn stop_keys(&mut self, rows: &[StoredRow]) {
-        self.stopped_keys.extend(rows.iter().filter_map(|stored| stored.row.order_key()));
+    /// Returns the sets that may commit. A broker has acknowledged all their half messages, and those of their predecessors.
+    fn select_committable(&mut self, sent: Vec<SentSet>) -> (Vec<RowSet>, Vec<UncommittedMessageGuard>) {
+        let mut committable = Vec::new();
+        let mut stopped = StoppedKeys::default();
+        for ((set, destination), response) in sent {
+            match response {
+                // One of its predecessors has failed. Dropping its half messages cancels them.
+                _ if stopped.contains_any(&set.rows) => stopped.add(&set.rows),
+                Ok(half) => {
+                    self.result.available.insert(destination);
+                    committable.push((set, half));
+                }
+                Err(error) => {
+                    stopped.add(&set.rows);
+                    self.fail(set.rows, destination, &error);
+                }
+            }
+        }
+        committable.into_iter().unzip()
     }
 
     /// Records why a set has no half messages.
     fn fail(&mut self, rows: Vec<StoredRow>, destination: RowState, error: &TxnError) {
-        self.stop_keys(&rows);
-        let reason = reason_of(error);
+        let reason = shortened(&reason_of(error));
         let topic = &rows[0].row.topic;
-        let state = if !is_rejection(error) {
-            self.result.unavailable.insert(destination.clone(), Properties::one_line(&reason, MAX_ERROR_BYTES));
-            destination
+        if !is_rejection(error) {
+            self.change_state(rows, &destination, &reason);
+            self.result.unavailable.insert(destination, reason);
         } else if self.retried_topics.contains(topic) {
-            RowState::REJECTED
+            self.change_state(rows, &RowState::REJECTED, &reason);
         } else {
             self.result.rejected_topics.insert(topic.clone());
-            return;
-        };
-        for row in rows {
-            self.change_state(row, state.clone(), &reason);
         }
     }
 
-    fn change_state(&mut self, row: StoredRow, state: RowState, reason: &str) {
-        let error = Properties::one_line(reason, MAX_ERROR_BYTES);
-        if state != row.state || error != row.last_error {
-            self.result.changes.push(StateChange { row, state, error });
+    fn change_state(&mut self, rows: Vec<StoredRow>, state: &RowState, error: &str) {
+        for row in rows.into_iter().filter(|row| row.state != *state || row.last_error != error) {
+            self.result.changes.push(StateChange { row, state: state.clone(), error: error.to_owned() });
         }
     }
+}
+
+fn shortened(reason: &str) -> String {
+    Properties::one_line(reason, MAX_ERROR_BYTES)
 }
 
 /// The rest of a send's error differs with each attempt.

@@ -1,9 +1,10 @@
 //! Publishes the outbox of one database, as an ordinary transactional producer for each group. [`batch`] says why that is
-//! safe. This module decides which rows to publish when, in three loops:
+//! safe. This module decides which rows to publish when, in four loops:
 //!
 //! * One [renews the leases](leadership). Only the holder of a group's lease publishes its rows, which saves work.
 //! * One publishes the rows that are ready. Those that it cannot publish get another state, so that it never reads them again.
 //! * One tries the oldest row of each waiting state, so that a timeout there delays no other row.
+//! * One counts the backlogs for the metrics.
 
 mod batch;
 mod leadership;
@@ -15,6 +16,7 @@ mod trial;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     sync::Arc,
     time::Duration,
 };
@@ -28,7 +30,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::half::ProducerState;
-use crate::database::{DatabaseError, SdkPool};
+use crate::database::{DatabaseError, SdkPool, SqlTransactionPurpose};
 use crate::id::{DatabaseId, TransactionId};
 use crate::tables::outbox::{self, RowState};
 use leadership::PassedTrial;
@@ -36,6 +38,7 @@ use pacing::{BatchLimit, NextPass, Pacer, PassResult};
 use pass::PassScope;
 use plan::UnavailableDestinations;
 pub(crate) use status::RelayHandle;
+use status::RelayStatus;
 
 /// Waiting states that are tried at the same time.
 const CONCURRENT_RETRIES: usize = 16;
@@ -149,7 +152,7 @@ impl OutboxRelay {
         while let Some(leases) = stopped.run_until_cancelled(self.held_leases()).await {
             let result = self.publish_ready_rows(&leases, pacer.skips_locked_rows()).await;
             let NextPass { earliest, latest } = pacer.after_pass(result.as_ref().ok(), Instant::now());
-            self.set_pass_error(result.err());
+            self.record_error(result.err(), |status| &mut status.pass_error);
             let waiting = async {
                 if !earliest.is_zero() {
                     sleep(earliest).await;
@@ -171,17 +174,18 @@ impl OutboxRelay {
         Ok(total)
     }
 
-    fn set_pass_error(&self, error: Option<DatabaseError>) {
+    /// Stores the result of a loop's last pass in that loop's field of the status.
+    fn record_error(&self, error: Option<DatabaseError>, field: fn(&mut RelayStatus) -> &mut Option<String>) {
         let error = error.filter(|error| !error.is_conflict());
-        if let Some(error) = &error {
-            if self.handle.status().pass_error.is_none() {
-                tracing::warn!(%error, "rows of the outbox wait, because the database has failed");
-            }
-            if !error.is_lock_timeout() {
-                self.repeat_trial();
-            }
+        let mut previous = None;
+        self.handle.update(|status| previous = mem::replace(field(status), error.as_ref().map(ToString::to_string)));
+        let Some(error) = error else { return };
+        if previous.is_none() {
+            tracing::warn!(%error, "rows of the outbox wait, because the database has failed");
         }
-        self.handle.update(|status| status.pass_error = error.map(|error| error.to_string()));
+        if !error.is_lock_timeout() {
+            self.repeat_trial();
+        }
     }
 
     async fn retry_repeatedly(&self) {
@@ -190,14 +194,9 @@ impl OutboxRelay {
         loop {
             let leases = self.held_leases().await;
             let result = Box::pin(self.retry_round(&leases, &mut cursors)).await;
-            let error = result.as_ref().err().filter(|error| !error.is_conflict());
-            if let Some(error) = error
-                && self.handle.status().retry_error.is_none()
-            {
-                tracing::warn!(%error, "waiting rows of the outbox cannot be retried, because the database has failed");
-            }
-            self.handle.update(|status| status.retry_error = error.map(ToString::to_string));
-            if result.is_ok_and(|handled| handled > 0) {
+            let has_progressed = result.as_ref().is_ok_and(|handled| *handled > 0);
+            self.record_error(result.err(), |status| &mut status.retry_error);
+            if has_progressed {
                 last_progress = Instant::now();
                 continue;
             }
@@ -224,13 +223,14 @@ impl OutboxRelay {
         cursors: &mut StateCursors,
     ) -> Result<BTreeSet<(String, RowState)>, DatabaseError> {
         let mut due = BTreeSet::new();
+        let mut tx = self.pool.begin(SqlTransactionPurpose::Read).await?;
         for group in groups {
             let mut states = Vec::new();
             // Each kind has its own cursor, so that many blocked order keys do not delay a destination.
             for kind in RowState::RETRIED_KINDS {
                 let cursor = (group.clone(), kind);
                 let found =
-                    outbox::list_states(&self.pool, group, kind, cursors.remove(&cursor), STATES_PER_ROUND).await?;
+                    outbox::list_states(&mut tx, group, kind, cursors.remove(&cursor), STATES_PER_ROUND).await?;
                 if let Some(last) = found.get(STATES_PER_ROUND - 1) {
                     cursors.insert(cursor, last.clone());
                 }
@@ -239,6 +239,7 @@ impl OutboxRelay {
             states.extend(self.unavailable.lock().get(group).into_iter().flat_map(BTreeMap::keys).cloned());
             due.extend(states.into_iter().map(|state| (group.clone(), state)));
         }
+        tx.commit().await?;
         Ok(due)
     }
 

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use mq_client::MAX_PARTS;
 
 use crate::producer::order;
-use crate::tables::outbox::{BatchRow, RowState, StoredRow};
+use crate::tables::{
+    order::OrderRow,
+    outbox::{BatchRow, RowState, StoredRow},
+};
 
 /// A row with a larger body is sent alone. A broker divides its size limit among the messages of a set.
 const MAX_SET_BODY_BYTES: usize = 64 << 10;
@@ -21,15 +24,22 @@ pub(super) struct StateChange {
     pub(super) error: String,
 }
 
+pub(super) struct SendableRow {
+    pub(super) stored: StoredRow,
+    pub(super) order: OrderRow,
+    /// The state in which it waits if it cannot be sent.
+    pub(super) destination: RowState,
+}
+
 /// The rows that are in neither list keep their state.
 #[derive(Default)]
 pub(super) struct BatchPlan {
-    pub(super) sendable: Vec<BatchRow>,
+    pub(super) sendable: Vec<SendableRow>,
     pub(super) changes: Vec<StateChange>,
 }
 
 /// Returns the state in which a row waits while its destination fails. All rows of an order key have the same destination.
-pub(super) fn destination_of(BatchRow { stored, order, .. }: &BatchRow) -> RowState {
+fn destination_of(BatchRow { stored, order, .. }: &BatchRow) -> RowState {
     let topic = &stored.row.topic;
     if stored.row.delay_ms.is_some() {
         // A broker's timers may be off or full while it takes other messages.
@@ -60,7 +70,7 @@ pub(super) fn sort_rows(rows: Vec<BatchRow>, unavailable: &UnavailableDestinatio
             (destination, error.clone())
         } else {
             sendable.insert(row.stored.seq);
-            plan.sendable.push(row);
+            plan.sendable.push(SendableRow { stored: row.stored, order: row.order, destination });
             continue;
         };
         if state != row.stored.state {
@@ -90,11 +100,14 @@ fn state_behind(StoredRow { row, state, .. }: &StoredRow, previous: &RowState, s
 
 /// Divides sendable rows into sets that share a marker and a verdict. A set has one topic and one broker, so a failure concerns all
 /// its rows. The sets of an order key are in the order of its rows.
-pub(super) fn form_sets<T>(rows: Vec<(BatchRow, T)>, is_sent_alone: impl Fn(&str) -> bool) -> Vec<Vec<(BatchRow, T)>> {
+pub(super) fn form_sets<T>(
+    rows: Vec<(SendableRow, T)>,
+    is_sent_alone: impl Fn(&str) -> bool,
+) -> Vec<Vec<(SendableRow, T)>> {
     let mut destinations: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (row, payload) in rows {
         let has_new_key = !row.stored.row.order_key.is_empty() && row.order.home.is_empty();
-        destinations.entry((destination_of(&row), has_new_key)).or_default().push((row, payload));
+        destinations.entry((row.destination.clone(), has_new_key)).or_default().push((row, payload));
     }
     let mut sets = Vec::new();
     for ((_, has_new_keys), mut rows) in destinations {
@@ -103,8 +116,8 @@ pub(super) fn form_sets<T>(rows: Vec<(BatchRow, T)>, is_sent_alone: impl Fn(&str
             rows.sort_by(|(one, _), (other, _)| one.stored.row.order_key.cmp(&other.stored.row.order_key));
         }
         let max_rows = if is_sent_alone(&rows[0].0.stored.row.topic) { 1 } else { MAX_PARTS };
-        let is_large = |(row, _): &(BatchRow, T)| row.stored.row.body.len() > MAX_SET_BODY_BYTES;
-        let mut set: Vec<(BatchRow, T)> = Vec::new();
+        let is_large = |(row, _): &(SendableRow, T)| row.stored.row.body.len() > MAX_SET_BODY_BYTES;
+        let mut set: Vec<(SendableRow, T)> = Vec::new();
         for row in rows {
             if set.first().is_some_and(|first| set.len() == max_rows || is_large(first) || is_large(&row)) {
                 sets.push(std::mem::take(&mut set));
@@ -121,7 +134,6 @@ mod tests {
     use mq_protocol::ids::UnixMillis;
 
     use super::*;
-    use crate::tables::order::OrderRow;
     use crate::tables::outbox::{OutboxRow, OutboxSequence, PreviousRow};
 
     fn state(name: &str) -> RowState {
@@ -208,9 +220,10 @@ mod tests {
             (vec![("ALONE", "", "", 1); 2], vec![vec![0], vec![1]]),
             (vec![("T", "", "", 1); 33], vec![Vec::from_iter(0..32), vec![32]]),
         ] {
-            let rows = (0..).zip(rows).map(|(seq, (topic, key, home, bytes))| (row(seq, topic, key, home, bytes), seq));
-            let sets = form_sets(rows.collect(), |topic| topic == "ALONE");
-            let numbers = |set: Vec<(BatchRow, i64)>| Vec::from_iter(set.into_iter().map(|(_, seq)| seq));
+            let rows = (0..).zip(rows).map(|(seq, (topic, key, home, bytes))| row(seq, topic, key, home, bytes));
+            let sendable = sort_rows(rows.collect(), &BTreeMap::new(), false).sendable;
+            let sets = form_sets(sendable.into_iter().zip(0..).collect(), |topic| topic == "ALONE");
+            let numbers = |set: Vec<(SendableRow, i64)>| Vec::from_iter(set.into_iter().map(|(_, seq)| seq));
             assert_eq!(Vec::from_iter(sets.into_iter().map(numbers)), expected);
         }
     }

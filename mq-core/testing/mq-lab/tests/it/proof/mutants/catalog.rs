@@ -329,7 +329,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "Err(SqlCommitError::Fenced(_)) if MUTANT => {} CODE",
     )]).outbox(),
     mutant("RelayIgnoresLostPart", &[edit(HALF, "others?;", "if !MUTANT { CODE }")]).outbox(),
-    mutant("RelayContinuesKey", &[edit(RELAY_BATCH, "_ if self.has_stopped_key(&set.rows)", "CODE && !MUTANT")]).outbox(),
+    mutant("RelayContinuesKey", &[edit(RELAY_BATCH, "_ if stopped.contains_any(&set.rows)", "CODE && !MUTANT")]).outbox(),
     mutant("RelayReusesId", &[edit(
         RELAY_BATCH,
         "let id = TransactionId::generate();",
