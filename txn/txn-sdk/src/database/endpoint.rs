@@ -198,8 +198,7 @@ impl DatabaseEndpoint {
     }
 
     /// Closes the idle connections, also those of the user's pool. The SDK's other ones finish their transactions first.
-    pub(super) fn discard_connections(&self, cause: &DatabaseError) {
-        tracing::warn!(%cause, "the connections to the database are replaced");
+    pub(super) fn discard_connections(&self) {
         *self.discarded_at.lock() = Instant::now();
         self.discard_reserved();
         self.pool.close_idle();
@@ -225,7 +224,8 @@ impl Session {
     /// Replaces all connections, unless that has happened since this one was acquired.
     pub(super) fn discard_connections(&self, cause: &DatabaseError) {
         if !self.is_discarded() {
-            self.endpoint.discard_connections(cause);
+            tracing::warn!(%cause, "the connections to the database are replaced");
+            self.endpoint.discard_connections();
         }
     }
 

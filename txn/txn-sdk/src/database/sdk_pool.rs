@@ -78,8 +78,13 @@ impl SdkPool {
     }
 
     /// Replaces all connections, because new ones may reach another server.
-    pub(crate) fn discard_connections(&self, cause: &DatabaseError) {
-        self.endpoint.discard_connections(cause);
+    pub(crate) fn discard_connections(&self) {
+        self.endpoint.discard_connections();
+    }
+
+    /// Replaces the SDK's own connections, and leaves those of the user's pool open.
+    pub(crate) fn discard_reserved(&self) {
+        self.endpoint.discard_reserved();
     }
 
     pub(crate) fn engine(&self) -> Engine {

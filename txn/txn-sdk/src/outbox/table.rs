@@ -4,6 +4,7 @@ use mq_protocol::ids::UnixMillis;
 
 use super::message_id;
 use crate::database::{Database, DatabaseError, SdkPool, SqlTransactionPurpose};
+use crate::schema;
 use crate::tables::{
     direct_topic,
     outbox::{self, OutboxSequence, RowState, StoredRow},
@@ -77,12 +78,14 @@ impl OutboxTable {
     ///
     /// # Errors
     ///
-    /// Returns the driver's error if the database cannot be reached, or lacks the tables.
+    /// Returns the driver's error if the database cannot be reached, or lacks the tables, and [`DatabaseError::RowSecurity`] if a
+    /// policy may hide rows.
     pub async fn list(
         &self,
         is_wanted: impl Fn(&OutboxEntry) -> bool,
         limit: usize,
     ) -> Result<Vec<OutboxEntry>, DatabaseError> {
+        schema::require_no_row_security(&mut self.pool.reader()).await?;
         let mut entries = Vec::new();
         let mut after = OutboxSequence::MIN;
         while entries.len() < limit {

@@ -1,6 +1,10 @@
 //! One database of a relay: opens it, runs its outbox relay and its cleaners, and reports its health.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use mq_client::Supervisor;
@@ -22,6 +26,8 @@ use crate::tables::identity;
 const OUTAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a database could not be opened for a reason that needs an operator, such as a wrong password.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The distinct errors that are logged while the relay waits for a database.
+const MAX_LOGGED_OUTAGES: usize = 16;
 
 pub(super) struct DatabaseTask {
     /// The database's place in the table.
@@ -84,12 +90,16 @@ impl DatabaseTask {
     where
         F: Future<Output = Result<T, DatabaseError>>,
     {
+        let mut logged_errors = BTreeSet::new();
         loop {
             match Box::pin(attempt()).await {
                 Err(error) if error.is_outage() => {
-                    tracing::warn!(%error, "the database is unavailable; the relay waits for it");
+                    // Each host of a URL may fail for another reason.
+                    if logged_errors.len() < MAX_LOGGED_OUTAGES && logged_errors.insert(error.to_string()) {
+                        tracing::warn!(%error, "the database is unavailable; the relay waits for it");
+                    }
                     self.table.set_health(self.index, Health::Unavailable(error.to_string()));
-                    self.reconnect(&error);
+                    self.reconnect();
                 }
                 result => return result,
             }
@@ -97,9 +107,9 @@ impl DatabaseTask {
         }
     }
 
-    fn reconnect(&self, cause: &DatabaseError) {
+    fn reconnect(&self) {
         (self.on_outage)();
-        self.pool.discard_connections(cause);
+        self.pool.discard_connections();
     }
 
     /// Serves the database until the relay stops, or until `txn-relay new-identity` has changed the database's id.
@@ -162,7 +172,7 @@ impl DatabaseTask {
                 Some(DatabaseError::DatabaseChanged) if self.has_new_identity(id).await => {
                     return self.table.set_health(self.index, Health::Opening);
                 }
-                Some(error) if error.is_outage() => self.reconnect(error),
+                Some(error) if error.is_outage() => self.reconnect(),
                 _ => {}
             }
             let error = error.map(|error| error.to_string()).or_else(|| status.borrow().pass_error.clone());

@@ -4,7 +4,7 @@ use mq_embedded::ClusterOptions;
 use mq_test_support::{equal, eventually, workspace};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use sqlx::PgPool;
-use txn_sdk::{DatabaseError, Inbox, RelayDatabaseOptions, TxnRelay};
+use txn_sdk::{DatabaseError, Inbox, OutboxTable, RelayDatabaseOptions, TxnRelay};
 
 use crate::{
     databases::{DatabaseEngine::Postgres, ScratchDatabase},
@@ -68,6 +68,16 @@ async fn idle_relay_reports_what_is_wrong_with_its_table() {
         relay.shutdown().await;
     }
     fixture.expect_published(&[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
+async fn list_fails_if_a_policy_may_hide_rows() {
+    let fixture = OutboxFixture::start(Postgres).await;
+    let restricted = fixture.database.as_user_without_create().await;
+    fixture.database.run("ALTER TABLE checkback_outbox ENABLE ROW LEVEL SECURITY").await;
+    let listed = OutboxTable::new(&restricted.open::<PgPool>().await).unwrap().list(|_| true, 1).await;
+    assert!(matches!(listed, Err(DatabaseError::RowSecurity(_))), "{listed:?}");
 }
 
 /// Active Record's `schema.rb` has the tables with their defaults, but no identity, function, trigger or row.
