@@ -3,14 +3,16 @@
 
 use std::time::Duration;
 
+use mq_test_support::{equal, eventually};
 use mq_testkit::{apache::ApacheCluster, cluster::create_topics};
 use sea_orm::DatabaseConnection;
 use sqlx::{MySqlPool, PgPool, SqlitePool};
-use txn_sdk::{CommitError, Message, TxnError, TxnProducer};
+use txn_sdk::{CommitError, Message, RelayDatabaseOptions, TxnError, TxnProducer, TxnRelay};
 
 use crate::{
     databases::{DatabaseEngine, ScratchDatabase},
     end_to_end::{PaymentScenarioOptions, run_scenario},
+    outbox_fixture::{MARKERS, REJECTED_ROWS, TOPIC, create_tables, expect_no_ready_row, plain_insert},
     producer::pay,
 };
 
@@ -50,6 +52,22 @@ async fn on_apaches_broker_each_payment_becomes_one_packet_too() {
         "PAID_ORM_POSTGRES": DatabaseConnection, Postgres;
     }
     rejects_checkback_extensions(&address).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Apache RocketMQ"]
+async fn on_apaches_broker_each_set_has_one_row() {
+    let apache = ApacheCluster::start(CONFIGURATION, &[]).await.unwrap();
+    let address = apache.name_server.to_string();
+    create_topics(&address, &[TOPIC], 2).await.unwrap();
+    let database = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
+    create_tables(&database).await;
+    database.run(plain_insert("a b c").leak()).await;
+    let pool = database.open::<SqlitePool>().await;
+    let _relay = Box::pin(TxnRelay::start(&address, pool, RelayDatabaseOptions::default())).await.unwrap();
+    expect_no_ready_row(&database).await;
+    assert_eq!(database.count(REJECTED_ROWS).await, 0, "valid rows are rejected");
+    eventually("each row has a marker", async || equal(database.count(MARKERS).await, 3)).await;
 }
 
 /// The error names the unsupported feature, and nothing is stored. Apache's broker would silently ignore the feature.

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use mq_admin::{Admin, TopicSettings};
 use mq_client::{ClientOptions, Filter, Message, Producer, QueueOffset, property};
 use mq_embedded::{Cluster, ClusterOptions, FAST};
-use mq_test_support::eventually;
+use mq_test_support::{equal, eventually};
 use txn_sdk::{
     Credentials, DEFAULT_GROUP, MarkerStore, PublishMode, ReceivedMessage, RelayDatabaseOptions, SecurityOptions,
     TlsConnector, TransactionId, TxnProducer, TxnRelay, migrations,
@@ -23,6 +23,8 @@ pub(crate) const ADMIN: &str = "admin";
 pub(crate) const SECRET: &str = "the-secret-of-this-test";
 /// Counts the leases that their relays have not released.
 pub(crate) const LEASES: &str = "SELECT count(*) FROM checkback_lease WHERE until_ms > 0";
+pub(crate) const MARKERS: &str = "SELECT count(*) FROM checkback_marker WHERE state = 1";
+pub(crate) const REJECTED_ROWS: &str = "SELECT count(*) FROM checkback_outbox WHERE state = 'rejected'";
 
 pub(crate) struct OutboxFixture {
     pub(crate) cluster: Cluster,
@@ -51,6 +53,21 @@ impl OutboxFixture {
     pub(crate) async fn create_topic(&self, topic: &str) {
         let create = async || Box::pin(self.admin.create_topic(topic, TopicSettings::with_queues(4))).await;
         eventually("the topic is created", create).await;
+    }
+
+    /// Starts a second broker, which also has four queues of [`TOPIC`].
+    pub(crate) async fn add_broker(&self) -> Cluster {
+        let starting = Cluster::start_with(ClusterOptions::fast(), None, |config| {
+            config.broker_name = "broker-b".into();
+            config.name_servers = vec![self.cluster.name_servers()];
+        });
+        let second = Box::pin(starting).await.unwrap();
+        self.create_topic(TOPIC).await;
+        eventually("the topic is on both brokers", async || {
+            Box::pin(self.admin.readable_queues(TOPIC)).await.is_ok_and(|queues| queues.len() == 8)
+        })
+        .await;
+        second
     }
 
     pub(crate) async fn relay<D: TestDatabase>(&self) -> TxnRelay {
@@ -146,6 +163,12 @@ pub(crate) fn order_key(message: &ReceivedMessage) -> Option<&str> {
 pub(crate) fn security_of(cluster: &Cluster, user: &str) -> SecurityOptions {
     let tls = TlsConnector::from_ca_file(&cluster.ca_file()).unwrap();
     SecurityOptions::default().tls(tls).credentials(Credentials::new(user, SECRET))
+}
+
+/// Waits until the relay has published each row, or has given it another state.
+pub(crate) async fn expect_no_ready_row(database: &ScratchDatabase) {
+    let ready = "SELECT count(*) FROM checkback_outbox WHERE state = 'ready'";
+    eventually("no row is ready", async || equal(database.count(ready).await, 0)).await;
 }
 
 pub(crate) async fn expect_database_error(relay: &TxnRelay, text: &str) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mq_embedded::{Action, Cluster, ClusterOptions, UserTable, UserType};
+use mq_embedded::{Action, ClusterOptions, UserTable, UserType};
 use mq_protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo};
 use mq_test_support::{equal, eventually, matching};
 use mq_testkit::database_proxy::{ConnectionCutPoint, CuttingProxy};
@@ -194,16 +194,7 @@ async fn broker_that_is_down_holds_back_only_its_order_keys<D: TestDatabase>(eng
     // This key gets its home while there is only one broker.
     fixture.commit_ordered("a", "a1").await;
     fixture.expect_published(&["a1"]).await;
-    let starting = Cluster::start_with(ClusterOptions::fast(), None, |config| {
-        config.broker_name = "broker-b".into();
-        config.name_servers = vec![fixture.cluster.name_servers()];
-    });
-    let _second = Box::pin(starting).await.unwrap();
-    fixture.create_topic(TOPIC).await;
-    eventually("the topic is on both brokers", async || {
-        Box::pin(fixture.admin.readable_queues(TOPIC)).await.is_ok_and(|queues| queues.len() == 8)
-    })
-    .await;
+    let _second = fixture.add_broker().await;
     // A running client would need up to 30 s to find the new broker.
     first_relay.shutdown().await;
     let relay = fixture.relay::<D>().await;

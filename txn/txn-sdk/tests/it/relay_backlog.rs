@@ -11,7 +11,7 @@ use crate::{
     databases::{
         DatabaseEngine, ScratchDatabase, TestDatabase, TestPoolOptions, on_all_databases, on_database_servers,
     },
-    outbox_fixture::{OutboxFixture, TOPIC, plain_insert},
+    outbox_fixture::{MARKERS, OutboxFixture, REJECTED_ROWS, TOPIC, expect_no_ready_row, plain_insert},
     producer::{LONG, sample},
 };
 
@@ -31,7 +31,7 @@ async fn rows_share_markers_that_list_their_keys<D: TestDatabase>(engine: Databa
     fixture.commit("UPDATE checkback_outbox SET message_keys = seq").await;
     let _relay = fixture.relay::<D>().await;
     let messages = fixture.expect_published(&Vec::from_iter(ordered.iter().chain(&plain).map(String::as_str))).await;
-    assert_eq!(fixture.database.count("SELECT count(*) FROM checkback_marker WHERE state = 1").await, 4);
+    assert_eq!(fixture.database.count(MARKERS).await, 4);
 
     let pool = fixture.database.open::<D>().await;
     let list = MarkerList::read(&pool, DEFAULT_GROUP, UnixMillis(0)..mq_client::now().plus(LONG), 100).await.unwrap();
@@ -39,7 +39,51 @@ async fn rows_share_markers_that_list_their_keys<D: TestDatabase>(engine: Databa
     let mut published = Vec::from_iter(messages.iter().flat_map(|message| message.keys()));
     listed.sort_unstable();
     published.sort_unstable();
-    assert_eq!((listed.len(), listed), (80, published));
+    assert_eq!((listed.len(), listed), (80, published), "the keys in the markers");
+}
+
+#[tokio::test]
+async fn large_row_has_a_set_of_its_own() {
+    let fixture = OutboxFixture::start(DatabaseEngine::Sqlite).await;
+    let large = "c".repeat(1 << 20);
+    let bodies = ["a", "b", &large, "d", "e"];
+    fixture.commit(plain_insert(&bodies.join(" "))).await;
+    let _relay = fixture.relay::<SqlitePool>().await;
+    fixture.expect_published(&bodies).await;
+    assert_eq!(fixture.database.count(MARKERS).await, 3, "the number of sets");
+}
+
+#[tokio::test]
+async fn order_keys_on_different_brokers_share_no_set() {
+    let fixture = OutboxFixture::start(DatabaseEngine::Sqlite).await;
+    let _second = fixture.add_broker().await;
+    let _relay = fixture.relay::<SqlitePool>().await;
+    // Published one after the other, these keys get the queues 1 and 5 of eight.
+    fixture.commit_ordered("a", "a1").await;
+    fixture.expect_published(&["a1"]).await;
+    fixture.commit_ordered("e", "e1").await;
+    fixture.expect_published(&["a1", "e1"]).await;
+
+    // A row that has failed is soon published alone, so a trigger keeps its error.
+    let keep_errors = "CREATE TABLE errors (reason TEXT);
+        CREATE TRIGGER keep_errors AFTER UPDATE ON checkback_outbox BEGIN INSERT INTO errors VALUES (new.last_error); END";
+    fixture.database.run(keep_errors).await;
+    let rows = format!("('{TOPIC}', 'a2', 'a'), ('{TOPIC}', 'e2', 'e')");
+    fixture.commit(format!("INSERT INTO checkback_outbox (topic, body, order_key) VALUES {rows}")).await;
+    fixture.expect_published(&["a1", "a2", "e1", "e2"]).await;
+    let mixed = "SELECT count(*) FROM errors WHERE reason LIKE '%same broker%'";
+    assert_eq!(fixture.database.count(mixed).await, 0, "rows in a set for two brokers");
+}
+
+#[tokio::test]
+async fn row_is_rejected_only_after_it_has_failed_alone() {
+    let options = ClusterOptions { configuration: "maxMessageSize=1024".to_owned(), ..ClusterOptions::default() };
+    let fixture = OutboxFixture::start_with(ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await, options).await;
+    fixture.commit(plain_insert(&format!("a {} c", "b".repeat(1025)))).await;
+    let _relay = fixture.relay::<SqlitePool>().await;
+    expect_no_ready_row(&fixture.database).await;
+    assert!(fixture.database.count(REJECTED_ROWS).await <= 1, "valid rows are rejected");
+    fixture.expect_published_while_rows_wait(&["a", "c"], 1).await;
 }
 
 #[tokio::test]
@@ -81,8 +125,7 @@ async fn key_continues_when_its_rejected_row_is_deleted_among_many() {
     let rows = Vec::from_iter((10..50).map(rows)).join(", ");
     fixture.commit(format!("INSERT INTO checkback_outbox (topic, body, order_key, properties) VALUES {rows}")).await;
     let _relay = fixture.relay::<SqlitePool>().await;
-    let ready = "SELECT count(*) FROM checkback_outbox WHERE state = 'ready'";
-    eventually("all rows wait", async || equal(fixture.database.count(ready).await, 0)).await;
+    expect_no_ready_row(&fixture.database).await;
 
     fixture.commit("DELETE FROM checkback_outbox WHERE state = 'rejected' AND order_key = 'k49'").await;
     fixture.expect_published_while_rows_wait(&["second"], 78).await;

@@ -1,9 +1,10 @@
-//! Mutation tests of the servers. Each mutant has to fail the test that it names. These mutants and those of the
+//! Mutation tests of the servers and the relay. Each mutant has to fail the test that it names. These mutants and those of the
 //! simulation are built into one copy of the sources, and `PROOF_MUTANT` switches one on.
 
 mod auth;
 mod broker;
 mod grpc;
+mod relay;
 mod rules;
 mod tier;
 
@@ -33,7 +34,7 @@ struct MutantSuite {
     mutants: &'static [Mutant],
 }
 
-const SUITES: [MutantSuite; 5] = [rules::SUITE, broker::SUITE, grpc::SUITE, tier::SUITE, auth::SUITE];
+const SUITES: [MutantSuite; 6] = [rules::SUITE, broker::SUITE, grpc::SUITE, tier::SUITE, auth::SUITE, relay::SUITE];
 /// The copy builds the simulation alone, as the test `mutants`. The mutants nest its futures deeper than rustc looks by
 /// default.
 const SIMULATION_FILE: &str = "mq-core/testing/mq-lab/tests/mutants.rs";
@@ -82,7 +83,7 @@ mod proof {
     }
 
     #[test]
-    #[ignore = "slow: it compiles a copy of the sources"]
+    #[ignore = "needs Apache RocketMQ, and compiles a copy of the sources"]
     fn every_mutant_fails_its_test() {
         let mut table = Vec::new();
         let mut wrong = Vec::new();
@@ -92,6 +93,9 @@ mod proof {
         // crates.
         let command = ["test", "--no-run", "--config", "profile.dev.package.mq-replica.opt-level=2"];
         let mut programs = mutation::build("proof", mutated_files(), &command, &targets);
+        // The copy's tests look for Apache's jars in the copy.
+        let target = workspace().join("target");
+        std::os::unix::fs::symlink(&target, target.join("proof/sources/target")).unwrap();
         simulation::assert_caught_by(&programs.pop().unwrap());
         for (suite, program) in SUITES.iter().zip(programs) {
             for test in suite.mutants.iter().map(|mutant| mutant.test).collect::<BTreeSet<_>>() {
@@ -110,7 +114,7 @@ mod proof {
                 }
             }
         }
-        let total = format!("{} of {} mutants of the servers caught", table.len(), mutants().count());
+        let total = format!("{} of {} mutants caught by their tests", table.len(), mutants().count());
         println!("{}\n{total}", table.join("\n"));
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     }
