@@ -47,6 +47,8 @@ final class Fixture implements AutoCloseable {
     /** The consumer with which pages read topics. */
     final DefaultMQPullConsumer puller = new DefaultMQPullConsumer("TOOLS_CONSUMER");
     private final DefaultMQPushConsumer consumer;
+    /** It stays open, because a shutdown may drop the traces that a producer has not sent yet. */
+    private final TransactionMQProducer halfProducer;
     private final Set<String> givenUp = ConcurrentHashMap.newKeySet();
 
     Fixture(String nameServer) throws Exception {
@@ -57,7 +59,8 @@ final class Fixture implements AutoCloseable {
         broker = admin.examineBrokerClusterInfo().getBrokerAddrTable().get(BROKER).selectBrokerAddr();
         admin.createAndUpdateTopicConfig(broker, topic(TOPIC, "NORMAL"));
         admin.createAndUpdateTopicConfig(broker, topic(HALF_MESSAGES, "TRANSACTION"));
-        half = sendOnce(HALF_MESSAGES, "a traced half", true);
+        halfProducer = committingProducer("half-makers", "halves");
+        half = ok(halfProducer.sendMessageInTransaction(message(HALF_MESSAGES, "a traced half"), null));
         producer = producer(new DefaultMQProducer(MAKERS, null, true, TopicValidator.RMQ_SYS_TRACE_TOPIC), "made");
         bad = send(producer, TOPIC, BAD);
         SendResult good = null;
@@ -131,8 +134,17 @@ final class Fixture implements AutoCloseable {
                 once.shutdown();
             }
         }
-        var once = new TransactionMQProducer(group, null, true, TopicValidator.RMQ_SYS_TRACE_TOPIC);
-        once.setTransactionListener(new TransactionListener() {
+        var once = committingProducer(group, instance);
+        try {
+            return ok(once.sendMessageInTransaction(message(topic, body), null));
+        } finally {
+            once.shutdown();
+        }
+    }
+
+    private TransactionMQProducer committingProducer(String group, String instance) throws Exception {
+        var committing = new TransactionMQProducer(group, null, true, TopicValidator.RMQ_SYS_TRACE_TOPIC);
+        committing.setTransactionListener(new TransactionListener() {
             @Override
             public LocalTransactionState executeLocalTransaction(Message message, Object argument) {
                 return LocalTransactionState.COMMIT_MESSAGE;
@@ -143,12 +155,7 @@ final class Fixture implements AutoCloseable {
                 return LocalTransactionState.COMMIT_MESSAGE;
             }
         });
-        producer(once, instance);
-        try {
-            return ok(once.sendMessageInTransaction(message(topic, body), null));
-        } finally {
-            once.shutdown();
-        }
+        return producer(committing, instance);
     }
 
     String consumerId() {
@@ -164,6 +171,7 @@ final class Fixture implements AutoCloseable {
         puller.shutdown();
         consumer.shutdown();
         producer.shutdown();
+        halfProducer.shutdown();
         admin.shutdown();
     }
 }
