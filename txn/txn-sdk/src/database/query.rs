@@ -143,12 +143,16 @@ impl<'v> Query<'v> {
 
     /// Says whether this engine needs no statement for the query.
     pub(super) fn is_empty_on(&self, engine: Engine) -> bool {
-        self.migration.is_none() && engine.statement(self.name).is_none()
+        self.text(engine).is_none()
+    }
+
+    fn text(&self, engine: Engine) -> Option<&'static str> {
+        self.migration.or_else(|| engine.statement(self.name))
     }
 
     /// Returns the requests in their order. An empty list in braces needs none.
     pub(super) fn requests(&self, engine: Engine) -> Vec<SqlRequest<'v>> {
-        let Some(text) = self.migration.or_else(|| engine.statement(self.name)) else { return Vec::new() };
+        let Some(text) = self.text(engine) else { return Vec::new() };
         if self.migration.is_some() || text.ends_with(';') {
             return vec![SqlRequest { sql: text.to_owned(), values: None }];
         }

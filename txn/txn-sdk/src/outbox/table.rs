@@ -85,11 +85,11 @@ impl OutboxTable {
         is_wanted: impl Fn(&OutboxEntry) -> bool,
         limit: usize,
     ) -> Result<Vec<OutboxEntry>, DatabaseError> {
-        schema::require_no_row_security(&mut self.pool.reader()).await?;
+        let pool = self.unrestricted_pool().await?;
         let mut entries = Vec::new();
         let mut after = OutboxSequence::MIN;
         while entries.len() < limit {
-            let page = outbox::select_page(&mut self.pool.reader(), after, PAGE_ROWS).await?;
+            let page = outbox::select_page(&mut pool.reader(), after, PAGE_ROWS).await?;
             let Some(last) = page.last() else { break };
             after = last.seq;
             entries.extend(page.into_iter().map(to_entry).filter(&is_wanted));
@@ -102,9 +102,9 @@ impl OutboxTable {
     ///
     /// # Errors
     ///
-    /// Returns the driver's error if the database cannot be reached, is no primary, or lacks the tables.
+    /// Fails as [`OutboxTable::list`] does, and if the server is no primary.
     pub async fn retry(&self, seq: OutboxSequence) -> Result<bool, DatabaseError> {
-        outbox::clear_rejection(&mut self.pool.writer(), seq).await
+        outbox::clear_rejection(&mut self.unrestricted_pool().await?.writer(), seq).await
     }
 
     /// Deletes a row, so that its message is never published. Returns false if there is no row with this number.
@@ -113,7 +113,7 @@ impl OutboxTable {
     ///
     /// Fails as [`OutboxTable::retry`] does.
     pub async fn discard(&self, seq: OutboxSequence) -> Result<bool, DatabaseError> {
-        outbox::delete_one(&mut self.pool.writer(), seq).await
+        outbox::delete_one(&mut self.unrestricted_pool().await?.writer(), seq).await
     }
 
     /// Records how a group publishes ordered messages to a topic. From then on, the other mode fails there. Stop the
@@ -123,7 +123,7 @@ impl OutboxTable {
     ///
     /// [`SwitchTopicError::RowsWaiting`] if the new mode is half messages, and the outbox has ordered rows of the topic.
     pub async fn switch_topic(&self, group: &str, topic: &str, mode: PublishMode) -> Result<(), SwitchTopicError> {
-        let mut tx = self.pool.begin(SqlTransactionPurpose::Write).await?;
+        let mut tx = self.unrestricted_pool().await?.begin(SqlTransactionPurpose::Write).await?;
         match mode {
             PublishMode::Outbox => direct_topic::delete(&mut tx, group, topic).await?,
             PublishMode::HalfMessages => {
@@ -134,6 +134,12 @@ impl OutboxTable {
             }
         }
         Ok(tx.commit().await.map_err(DatabaseError::from)?)
+    }
+
+    /// Fails if a policy may hide rows, because a hidden row would look like one that was published.
+    async fn unrestricted_pool(&self) -> Result<&SdkPool, DatabaseError> {
+        schema::require_no_row_security(&mut self.pool.reader()).await?;
+        Ok(&self.pool)
     }
 }
 

@@ -1,14 +1,10 @@
 //! One database of a relay: opens it, runs its outbox relay and its cleaners, and reports its health.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use mq_client::Supervisor;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::RelayDatabaseOptions;
@@ -26,8 +22,20 @@ use crate::tables::identity;
 const OUTAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a database could not be opened for a reason that needs an operator, such as a wrong password.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The distinct errors that are logged while the relay waits for a database.
-const MAX_LOGGED_OUTAGES: usize = 16;
+/// How long an error is not logged again while the relay waits for a database.
+const OUTAGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The errors of an outage that are in the log, with their times. Each host of a URL may fail for another reason.
+#[derive(Default)]
+struct LoggedErrors(BTreeMap<String, Instant>);
+
+impl LoggedErrors {
+    /// Returns false if the log has this error from the last [`OUTAGE_LOG_INTERVAL`].
+    fn insert(&mut self, error: &str, now: Instant) -> bool {
+        self.0.retain(|_, logged| now - *logged < OUTAGE_LOG_INTERVAL);
+        !self.0.contains_key(error) && self.0.insert(error.to_owned(), now).is_none()
+    }
+}
 
 pub(super) struct DatabaseTask {
     /// The database's place in the table.
@@ -90,15 +98,15 @@ impl DatabaseTask {
     where
         F: Future<Output = Result<T, DatabaseError>>,
     {
-        let mut logged_errors = BTreeSet::new();
+        let mut logged_errors = LoggedErrors::default();
         loop {
             match Box::pin(attempt()).await {
                 Err(error) if error.is_outage() => {
-                    // Each host of a URL may fail for another reason.
-                    if logged_errors.len() < MAX_LOGGED_OUTAGES && logged_errors.insert(error.to_string()) {
+                    let error = error.to_string();
+                    if logged_errors.insert(&error, Instant::now()) {
                         tracing::warn!(%error, "the database is unavailable; the relay waits for it");
                     }
-                    self.table.set_health(self.index, Health::Unavailable(error.to_string()));
+                    self.table.set_health(self.index, Health::Unavailable(error));
                     self.reconnect();
                 }
                 result => return result,
@@ -175,8 +183,7 @@ impl DatabaseTask {
                 Some(error) if error.is_outage() => self.reconnect(),
                 _ => {}
             }
-            let error = error.map(|error| error.to_string()).or_else(|| status.borrow().pass_error.clone());
-            let error = error.or_else(|| status.borrow().retry_error.clone());
+            let error = status.borrow().error();
             self.table.set_health(self.index, error.map_or(Health::Usable, Health::Failed));
         }
     }
@@ -184,5 +191,19 @@ impl DatabaseTask {
     async fn has_new_identity(&self, old: DatabaseId) -> bool {
         let found = identity::select(&mut self.pool.reader()).await;
         found.is_ok_and(|id| id.is_some_and(|id| id.has_same_origin(old)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_error_of_an_outage_is_logged_once_in_an_interval() {
+        let start = Instant::now();
+        let mut logged = LoggedErrors::default();
+        assert!((0..100).all(|host| logged.insert(&format!("host {host} is down"), start)));
+        assert!(!logged.insert("host 0 is down", start + OUTAGE_LOG_INTERVAL / 2));
+        assert!(logged.insert("host 0 is down", start + OUTAGE_LOG_INTERVAL));
     }
 }

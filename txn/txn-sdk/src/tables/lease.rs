@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::database::{DatabaseError, Query, SqlExecutor, SqlRow};
 use crate::id::TransactionId;
+use crate::schema;
 
 pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(6);
 const DURATION_MS: i64 = LEASE_DURATION.as_millis() as i64;
@@ -46,6 +47,7 @@ pub(crate) async fn select_holders(tx: &mut dyn SqlExecutor) -> Result<LeaseHold
 
 /// Scans the outbox in pages, so that no statement takes long. It leaves `has_relay` to the caller.
 pub(crate) async fn count_backlogs(tx: &mut dyn SqlExecutor) -> Result<BTreeMap<String, OutboxBacklog>, DatabaseError> {
+    schema::require_no_row_security(tx).await?;
     let mut backlogs: BTreeMap<String, OutboxBacklog> = BTreeMap::new();
     let mut after = i64::MIN;
     loop {

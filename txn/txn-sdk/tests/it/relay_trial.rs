@@ -72,12 +72,14 @@ async fn idle_relay_reports_what_is_wrong_with_its_table() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]
-async fn list_fails_if_a_policy_may_hide_rows() {
+async fn commands_fail_if_a_policy_may_hide_rows() {
     let fixture = OutboxFixture::start(Postgres).await;
     let restricted = fixture.database.as_user_without_create().await;
     fixture.database.run("ALTER TABLE checkback_outbox ENABLE ROW LEVEL SECURITY").await;
-    let listed = OutboxTable::new(&restricted.open::<PgPool>().await).unwrap().list(|_| true, 1).await;
-    assert!(matches!(listed, Err(DatabaseError::RowSecurity(_))), "{listed:?}");
+    let table = OutboxTable::new(&restricted.open::<PgPool>().await).unwrap();
+    let seq = txn_sdk::OutboxSequence(1);
+    let errors = [table.list(|_| true, 1).await.err(), table.retry(seq).await.err(), table.discard(seq).await.err()];
+    assert!(errors.iter().all(|error| matches!(error, Some(DatabaseError::RowSecurity(_)))), "{errors:?}");
 }
 
 /// Active Record's `schema.rb` has the tables with their defaults, but no identity, function, trigger or row.

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, slice, sync::Arc};
 
-use futures_util::future::join_all;
+use futures_util::{FutureExt, future::join_all};
 use mq_client::{CallError, Message, Properties, SendFailure, Verdict, property};
 use mq_protocol::codes::response;
 
@@ -76,8 +76,11 @@ impl StoppedKeys {
     }
 }
 
-/// A set that has been sent, with its destination and the broker's response.
-type SentSet = ((RowSet, RowState), Result<UncommittedMessageGuard, TxnError>);
+struct SentSet {
+    set: RowSet,
+    destination: RowState,
+    response: Result<UncommittedMessageGuard, TxnError>,
+}
 
 /// One attempt to publish sendable rows of a group.
 pub(super) struct Batch<'b> {
@@ -158,7 +161,6 @@ impl<'b> Batch<'b> {
         let (producer, retried_topics) = (self.producer, self.retried_topics);
         let is_sent_alone =
             |topic: &str| retried_topics.contains(topic) || producer.producer.lacks_shared_verdicts(topic);
-        let mut sets = Vec::new();
         let mut sends = Vec::new();
         let mut stopped = StoppedKeys::default();
         for set in plan::form_sets(messages, is_sent_alone) {
@@ -182,17 +184,18 @@ impl<'b> Batch<'b> {
                     }
                 }
             };
-            sets.push((RowSet { id, rows, links }, destination));
-            sends.push(Box::pin(producer.clone().send_halves(id, messages, broker, producer.running.token())));
+            let set = RowSet { id, rows, links };
+            let sending = producer.clone().send_halves(id, messages, broker, producer.running.token());
+            sends.push(Box::pin(sending).map(|response| SentSet { set, destination, response }));
         }
-        sets.into_iter().zip(join_all(sends).await).collect()
+        join_all(sends).await
     }
 
     /// Returns the sets that may commit. A broker has acknowledged all their half messages, and those of their predecessors.
     fn select_committable(&mut self, sent: Vec<SentSet>) -> (Vec<RowSet>, Vec<UncommittedMessageGuard>) {
         let mut committable = Vec::new();
         let mut stopped = StoppedKeys::default();
-        for ((set, destination), response) in sent {
+        for SentSet { set, destination, response } in sent {
             match response {
                 // One of its predecessors has failed. Dropping its half messages cancels them.
                 _ if stopped.contains_any(&set.rows) => stopped.add(&set.rows),

@@ -61,7 +61,7 @@ impl OutboxRelay {
             tracing::info!(group, "the relay leads");
         }
         if groups.is_empty() {
-            self.handle.update(|status| (status.pass_error, status.retry_error) = (None, None));
+            self.handle.update(|status| status.pass_errors.clear());
         }
         self.leases.send_replace(Leases { groups, server });
         Ok(())

@@ -16,7 +16,6 @@ mod trial;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem,
     sync::Arc,
     time::Duration,
 };
@@ -38,7 +37,7 @@ use pacing::{BatchLimit, NextPass, Pacer, PassResult};
 use pass::PassScope;
 use plan::UnavailableDestinations;
 pub(crate) use status::RelayHandle;
-use status::RelayStatus;
+use status::PassKind;
 
 /// Waiting states that are tried at the same time.
 const CONCURRENT_RETRIES: usize = 16;
@@ -152,7 +151,7 @@ impl OutboxRelay {
         while let Some(leases) = stopped.run_until_cancelled(self.held_leases()).await {
             let result = self.publish_ready_rows(&leases, pacer.skips_locked_rows()).await;
             let NextPass { earliest, latest } = pacer.after_pass(result.as_ref().ok(), Instant::now());
-            self.record_error(result.err(), |status| &mut status.pass_error);
+            self.record_error(PassKind::Ready, result.err());
             let waiting = async {
                 if !earliest.is_zero() {
                     sleep(earliest).await;
@@ -174,13 +173,14 @@ impl OutboxRelay {
         Ok(total)
     }
 
-    /// Stores the result of a loop's last pass in that loop's field of the status.
-    fn record_error(&self, error: Option<DatabaseError>, field: fn(&mut RelayStatus) -> &mut Option<String>) {
-        let error = error.filter(|error| !error.is_conflict());
-        let mut previous = None;
-        self.handle.update(|status| previous = mem::replace(field(status), error.as_ref().map(ToString::to_string)));
-        let Some(error) = error else { return };
-        if previous.is_none() {
+    /// Stores the result of the last pass of this kind in the status.
+    fn record_error(&self, kind: PassKind, error: Option<DatabaseError>) {
+        let Some(error) = error.filter(|error| !error.is_conflict()) else {
+            return self.handle.update(|status| drop(status.pass_errors.remove(&kind)));
+        };
+        let was_failing = self.handle.status().pass_errors.contains_key(&kind);
+        self.handle.update(|status| drop(status.pass_errors.insert(kind, error.to_string())));
+        if !was_failing {
             tracing::warn!(%error, "rows of the outbox wait, because the database has failed");
         }
         if !error.is_lock_timeout() {
@@ -195,7 +195,7 @@ impl OutboxRelay {
             let leases = self.held_leases().await;
             let result = Box::pin(self.retry_round(&leases, &mut cursors)).await;
             let has_progressed = result.as_ref().is_ok_and(|handled| *handled > 0);
-            self.record_error(result.err(), |status| &mut status.retry_error);
+            self.record_error(PassKind::Retry, result.err());
             if has_progressed {
                 last_progress = Instant::now();
                 continue;

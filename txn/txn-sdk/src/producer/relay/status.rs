@@ -25,15 +25,21 @@ impl OutboxBacklog {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PassKind {
+    /// A pass over the rows that are ready.
+    Ready,
+    /// A round over the rows that wait.
+    Retry,
+}
+
 /// What a relay has last found in its database.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RelayStatus {
     /// Why the last renewal of the leases has failed, which includes the trial.
     pub(crate) renewal_error: Option<Arc<DatabaseError>>,
-    /// Why the last pass over the ready rows has failed, while the relay leads.
-    pub(crate) pass_error: Option<String>,
-    /// Why the last round over the waiting rows has failed, while the relay leads.
-    pub(crate) retry_error: Option<String>,
+    /// Why the last pass of each kind has failed, while the relay leads.
+    pub(super) pass_errors: BTreeMap<PassKind, String>,
     /// The groups that had rows at the last count.
     pub(super) counted: BTreeMap<String, OutboxBacklog>,
     /// The groups whose lease any relay holds.
@@ -41,6 +47,11 @@ pub(crate) struct RelayStatus {
 }
 
 impl RelayStatus {
+    /// Returns why rows wait, if the database is the cause.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.renewal_error.as_ref().map(ToString::to_string).or_else(|| self.pass_errors.values().next().cloned())
+    }
+
     pub(crate) fn of_group(&self, group: &str) -> OutboxBacklog {
         let counted = self.counted.get(group).copied().unwrap_or_default();
         OutboxBacklog { has_relay: self.led_groups.contains(group), ..counted }
