@@ -37,6 +37,8 @@ const (
 	heartbeatInterval = 10 * time.Second
 	// maxInvisibleDuration keeps a receive within the broker's limit.
 	maxInvisibleDuration = 12 * time.Hour
+	// maxErrorBytes is how much of a handler's error the broker keeps.
+	maxErrorBytes = 1024
 )
 
 // ConsumerConfig describes a [Consumer]. Topic is required. The group is that of the inbox.
@@ -336,16 +338,28 @@ func (c *Consumer[T]) settle(leases []*lease[T]) {
 		}
 		c.config.Logger.Error("checkback: message was not handled", "id", l.delivery.ID, "attempt", l.delivery.Attempt,
 			"queue", l.queue, "offset", l.system.GetQueueOffset(), "error", l.err)
+		headers := []string{"x-checkback-error-bin", describeError(l.err)}
 		if c.config.Ordered {
-			c.hide(l, orderedRetryDelay, true)
+			c.hide(l, orderedRetryDelay, true, headers...)
 		} else {
-			c.hide(l, c.config.InvisibleDuration, false)
+			c.hide(l, c.config.InvisibleDuration, false, headers...)
 		}
 	})
 }
 
-// hide makes the message invisible for duration from now.
-func (c *Consumer[T]) hide(l *lease[T], duration time.Duration, suspend bool) {
+// describeError returns the type and the message of err. The broker replaces a character that the limit has cut.
+func describeError(err error) string {
+	// Sprint survives an Error method that panics. The error of a handler that has panicked ends with its stack.
+	text, _, _ := strings.Cut(fmt.Sprint(err), "\ngoroutine ")
+	// The types behind errors.New, errors.Join and fmt.Errorf tell an operator nothing.
+	if typeName := fmt.Sprintf("%T", err); !strings.HasPrefix(typeName, "*errors.") && !strings.HasPrefix(typeName, "*fmt.") {
+		text = typeName + ": " + text
+	}
+	return text[:min(len(text), maxErrorBytes)]
+}
+
+// hide makes the message invisible for duration from now. headers has names and values.
+func (c *Consumer[T]) hide(l *lease[T], duration time.Duration, suspend bool, headers ...string) {
 	l.isSuspended = suspend
 	request := &wire.ChangeInvisibleDurationRequest{
 		Group:             c.group,
@@ -356,7 +370,8 @@ func (c *Consumer[T]) hide(l *lease[T], duration time.Duration, suspend bool) {
 		Suspend:           &suspend,
 	}
 	var response wire.ChangeInvisibleDurationResponse
-	if err := c.transport.call(context.Background(), "ChangeInvisibleDuration", requestTimeout, request, &response); err != nil {
+	err := c.transport.callWithHeaders(context.Background(), "ChangeInvisibleDuration", requestTimeout, headers, request, &response)
+	if err != nil {
 		c.config.Logger.Warn("checkback: invisible duration was not changed", "id", request.MessageId, "error", err)
 		return
 	}

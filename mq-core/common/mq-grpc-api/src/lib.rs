@@ -39,6 +39,8 @@ pub mod metadata {
     pub const TOPIC: &str = "x-checkback-topic";
     /// Checkback's own key: the tag expression for [`TOPIC`] in UTF-8. Without it, the consumer wants all tags.
     pub const TAGS: &str = "x-checkback-tags-bin";
+    /// Checkback's own key. In a ChangeInvisibleDuration, it has the error of the message's handler in UTF-8.
+    pub const HANDLER_ERROR: &str = "x-checkback-error-bin";
     /// A header of Checkback's responses, with the value `1`. Apache's proxy lacks it, and ignores Checkback's properties.
     pub const CHECKBACK_BROKER: &str = "x-checkback-broker";
     /// The time that the client waits for the call: at most eight digits and a unit.

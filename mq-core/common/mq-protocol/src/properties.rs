@@ -101,7 +101,7 @@ pub mod name {
     /// On an OP record without a message before it: `committed` or `parked`, the outcome that its half messages share
     /// with a copy.
     pub const OUTCOME: &str = "CHECKBACK_OUTCOME";
-    /// On a message that its consumer sent back: the text of the last error, one line of at most [`MAX_ERROR_BYTES`].
+    /// On a retry or a dead letter: the text of the last error, one line of at most [`MAX_ERROR_BYTES`].
     ///
     /// [`MAX_ERROR_BYTES`]: super::MAX_ERROR_BYTES
     pub const HANDLER_ERROR: &str = "CHECKBACK_ERROR";

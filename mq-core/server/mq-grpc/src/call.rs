@@ -29,6 +29,8 @@ pub(crate) struct Call {
     pub(crate) deadline: Option<Instant>,
     /// The subscription in the metadata of a heartbeat.
     pub(crate) subscription: Option<Arc<Subscription>>,
+    /// The handler's error in the metadata of a ChangeInvisibleDuration.
+    pub(crate) handler_error: Option<Arc<str>>,
 }
 
 impl Call {
@@ -87,6 +89,15 @@ pub(crate) fn subscription(metadata: &MetadataMap) -> Result<Option<Arc<Subscrip
     let tags = str::from_utf8(&bytes).map_err(|_| illegal())?;
     check_filter_size(tags)?;
     Ok(Some(Arc::new(Subscription::tags(topic_name(Some(&topic))?, tags, 0))))
+}
+
+/// Reads the handler's error that a consumer reports. An unreadable value counts as none, so that the call still acts.
+pub(crate) fn handler_error(metadata: &MetadataMap) -> Option<Arc<str>> {
+    let bytes = metadata.get_bin(metadata::HANDLER_ERROR)?.to_bytes().ok()?;
+    if bytes.is_empty() {
+        return None;
+    }
+    Some(Arc::from(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
 /// Returns the deadline of a call that arrives now. An unreadable timeout counts as none.

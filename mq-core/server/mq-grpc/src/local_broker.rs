@@ -102,7 +102,7 @@ impl LocalBroker {
             "the session of a gRPC client has ended"
         );
         session.end(end);
-        let call = Call { broker: self.clone(), session, deadline: None, subscription: None };
+        let call = Call { broker: self.clone(), session, deadline: None, subscription: None, handler_error: None };
         call.service().disconnect(call.connection());
         call.session.leases.release(call.service(), call.connection(), end);
     }

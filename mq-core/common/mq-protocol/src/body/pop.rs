@@ -78,6 +78,9 @@ pub struct PopCheckpointRecord {
     /// True if the message's next delivery does not count as another attempt.
     #[serde(rename = "sp", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_suspended: bool,
+    /// Our own field, which Apache ignores: the handler's error that the consumer sent with this change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The previous checkpoint of a message. See [`PopCheckpointRecord::from`].
@@ -236,7 +239,7 @@ pub struct PoppedMessageQuery {
 }
 
 /// The response to 7006.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PoppedMessageState {
     /// When the message was popped, in milliseconds. `None` if no consumer holds it.
@@ -248,6 +251,10 @@ pub struct PoppedMessageState {
     /// `None` unless orderly pops have delivered it more than once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redeliveries: Option<Redeliveries>,
+    /// The handler's error that a consumer has reported for this delivery. For an orderly pop, it may be that of the
+    /// attempt before. Any other pop has that one in the message's property `CHECKBACK_ERROR`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The deliveries of a message after its first one.

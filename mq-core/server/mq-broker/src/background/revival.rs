@@ -11,6 +11,7 @@ use std::time::Duration;
 use mq_protocol::body::{PopAckRecord, RetryPolicy, SubscriptionGroupConfig};
 use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 use mq_protocol::pop::{PopTopicKind, normal_topic};
+use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_store::{AppendError, ReadError};
 use tracing::warn;
@@ -180,10 +181,11 @@ impl ReviveBatch<'_> {
         let Self { broker, now, .. } = *self;
         let group_queue = &expired.id.group_queue;
         let pop_time = expired.id.pop_time;
+        let error = last_error(&stored, expired);
         match action {
             ReviveAction::Retry => {}
             ReviveAction::DeadLetter => {
-                return Ok(Some(broker.popped_dead_letter(&group_queue.group, &stored, pop_time)?));
+                return Ok(Some(broker.popped_dead_letter(&group_queue.group, &stored, pop_time, error.as_deref())?));
             }
             ReviveAction::Discard | ReviveAction::Postpone(_) => return Ok(None),
         }
@@ -193,7 +195,7 @@ impl ReviveBatch<'_> {
         } else {
             group_queue.topic.to_string()
         };
-        let copy = retry_copy(broker.log.store_host, stored, &topic, pop_time);
+        let copy = retry_copy(broker.log.store_host, stored, &topic, pop_time, error.as_deref());
         Ok(Some(Message { reconsume_times: copy.reconsume_times - i32::from(expired.is_suspended), ..copy }))
     }
 
@@ -230,6 +232,16 @@ impl ReviveBatch<'_> {
         for (id, _) in checkpoints.iter().zip(copies).filter(|(_, copies)| *copies > 0) {
             self.broker.delivery.pops.count_revived(&id.group_queue);
         }
+    }
+}
+
+/// Returns the handler's error in the message's last attempt. A suspended delivery is no attempt, so it keeps the
+/// error of the one before.
+fn last_error(stored: &StoredMessage, expired: &ExpiredPopCheckpoint) -> Option<String> {
+    match expired.error.as_deref() {
+        Some(error) => Some(error.to_owned()),
+        None if expired.is_suspended => stored.message.property(name::HANDLER_ERROR).map(str::to_owned),
+        None => None,
     }
 }
 

@@ -53,15 +53,16 @@ impl Broker {
         Ok(Message { topic, queue_id: QueueId(0), properties: properties.encode(), ..copy })
     }
 
-    /// Returns the dead letter of a popped message.
+    /// Returns the dead letter of a popped message. `error` is the handler's error in the last attempt.
     pub(crate) fn popped_dead_letter(
         &self,
         group: &str,
         stored: &StoredMessage,
         pop_time: UnixMillis,
+        error: Option<&str>,
     ) -> Result<Message, BrokerError> {
         let origin = normal_topic(&stored.message.topic, group);
-        let copy = retry_copy(self.log.store_host, stored.clone(), origin, pop_time);
+        let copy = retry_copy(self.log.store_host, stored.clone(), origin, pop_time, error);
         self.dead_letter(group, origin, copy)
     }
 }

@@ -157,10 +157,14 @@ impl Service {
             let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id: QueueId(queue_id) };
             let held = broker.delivery.pops.held(&group_queue, QueueOffset(offset));
             let redeliveries = broker.delivery.pops.orders().redeliveries(&group_queue, QueueOffset(offset));
+            let error = held.and_then(|(popped_at, _)| {
+                broker.delivery.pops.last_error(&group_queue, QueueOffset(offset), popped_at)
+            });
             ready(PoppedMessageState {
                 popped_at: held.map(|(popped_at, _)| popped_at.0),
                 until: held.and_then(|(_, until)| until).map(|until| until.0),
                 redeliveries,
+                error,
             })
         })
     }

@@ -515,6 +515,7 @@ impl QueueScan<'_> {
             re_put_times: None,
             from: None,
             is_suspended: false,
+            error: None,
         };
         let queue = QueueId(popped.revive_qid);
         Ok(self.broker.delivery.pops.write_checkpoint(self.group_queue, &record, queue, next, popped.pop_time)?)

@@ -11,6 +11,7 @@ use mq_protocol::ByteString;
 use mq_protocol::body::{PopAckRecord, PopCheckpointRecord, PreviousPopCheckpoint};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::pop::{ORDERLY, PopTopicKind, ReceiptHandle};
+use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic::check_group;
 use mq_store::{AppendPriority, QueueBounds};
@@ -115,6 +116,20 @@ impl<'r> QueueReceipt<'r> {
         Ok(pops.is_in_flight(self.group_queue(), &self.receipt.handle, self.offset()?))
     }
 
+    /// Returns the handler's error that the consumer has reported for this delivery.
+    pub(super) fn reported_error(&self) -> Option<String> {
+        self.broker.delivery.pops.reported_error(self.group_queue(), &self.receipt.handle)
+    }
+
+    /// Returns the handler's error in the attempt before this delivery.
+    pub(super) fn previous_error(&self, stored: &StoredMessage) -> Option<String> {
+        let handle = &self.receipt.handle;
+        if handle.revive_qid == ORDERLY {
+            return self.broker.delivery.pops.last_error(&self.group_queue(), handle.offset?, handle.pop_time);
+        }
+        stored.message.property(name::HANDLER_ERROR).map(str::to_owned)
+    }
+
     pub(super) fn read(&self) -> Result<LogRead<Option<StoredMessage>>, BrokerError> {
         Ok(self.broker.log.message_in_queue(&self.stored_topic, self.receipt.handle.queue_id, self.offset()?)?)
     }
@@ -177,7 +192,11 @@ impl<'r> QueueReceipt<'r> {
         Ok(())
     }
 
-    pub(super) fn change(&self, change: VisibilityChange) -> Result<(ReceiptHandle, Option<LogOffset>), BrokerError> {
+    pub(super) fn change(
+        &self,
+        change: VisibilityChange,
+        error: Option<&str>,
+    ) -> Result<(ReceiptHandle, Option<LogOffset>), BrokerError> {
         let broker = self.broker;
         let PopReceipt { group, handle, .. } = self.receipt;
         let offset = self.offset()?;
@@ -187,7 +206,12 @@ impl<'r> QueueReceipt<'r> {
         if handle.revive_qid == ORDERLY {
             let visible_at = UnixMillis(now.0.saturating_add(invisible_time));
             let group_queue = self.group_queue();
-            broker.delivery.pops.orders().change(&group_queue, offset, handle.pop_time, visible_at, is_suspended);
+            let mut orders = broker.delivery.pops.orders();
+            orders.change(&group_queue, offset, handle.pop_time, visible_at, is_suspended);
+            if let Some(error) = error {
+                orders.note_error(&group_queue, offset, handle.pop_time, error);
+            }
+            drop(orders);
             broker.leader_state.notifiers.revival.notify();
             let invisible_time = visible_at.0.saturating_sub(handle.pop_time.0);
             return Ok((ReceiptHandle { invisible_time, ..handle.clone() }, None));
@@ -211,6 +235,7 @@ impl<'r> QueueReceipt<'r> {
             re_put_times: None,
             from: Some(PreviousPopCheckpoint { start_offset: handle.start_offset, pop_time: handle.pop_time }),
             is_suspended,
+            error: error.map(str::to_owned),
         };
         let queue = self.revive_queue()?;
         let at = broker.delivery.pops.write_change(&record, &self.ack_record(), queue, now)?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use mq_protocol::ids::LogOffset;
 use mq_protocol::pop::{ORDERLY, ReceiptHandle};
+use mq_protocol::properties::{MAX_ERROR_BYTES, Properties};
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic::dead_letter_topic;
 
@@ -23,11 +24,16 @@ use crate::limits::MAX_RECEIPTS;
 use crate::peers::connection::Connection;
 
 /// What a consumer does with a popped message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Settlement {
     Ack,
     /// Extends the consumer's time, or asks for a retry after a delay.
     ChangeVisibility(VisibilityChange),
+    /// Changes the visibility, and reports the error of the message's handler. A lite topic does not keep the error.
+    Failure {
+        change: VisibilityChange,
+        error: String,
+    },
     /// Does nothing if the message is no longer in flight, so a repeated request makes no second copy.
     DeadLetter,
 }
@@ -58,7 +64,7 @@ impl Service {
     ) -> PendingResult<'_, Vec<SettleResult>> {
         let operation = match settlement {
             Settlement::Ack => Operation::Ack,
-            Settlement::ChangeVisibility(_) => Operation::ChangeInvisibleTime,
+            Settlement::ChangeVisibility(_) | Settlement::Failure { .. } => Operation::ChangeInvisibleTime,
             Settlement::DeadLetter => Operation::SendBack,
         };
         let admission = self.begin(from, operation, receipts.iter().map(PopReceipt::target));
@@ -66,7 +72,11 @@ impl Service {
             check_count(&receipts)?;
             match settlement {
                 Settlement::Ack => ack_all(broker, from, receipts),
-                Settlement::ChangeVisibility(change) => Ok(change_all(broker, &receipts, change)),
+                Settlement::ChangeVisibility(change) => Ok(change_all(broker, &receipts, change, None)),
+                Settlement::Failure { change, error } => {
+                    let error = Properties::one_line(&error, MAX_ERROR_BYTES);
+                    Ok(change_all(broker, &receipts, change, Some(error.as_str())))
+                }
                 Settlement::DeadLetter => Ok(Completion::from_future(move_all(self.clone(), from.clone(), receipts))),
             }
         })
@@ -115,7 +125,7 @@ impl Service {
     ) -> SettleResult {
         // Like an acknowledgement, this ends what has begun, so it goes on without enough replicas.
         self.admit(from, Operation::Ack, [receipt.target()])?;
-        let (handle, _) = VerifiedReceipt::new(&self.broker, receipt)?.change(change)?;
+        let (handle, _) = VerifiedReceipt::new(&self.broker, receipt)?.change(change, None)?;
         Ok(handle)
     }
 
@@ -162,10 +172,15 @@ fn ack_all(broker: &Broker, from: &Connection, receipts: Vec<PopReceipt>) -> Com
     Ok(Completion::after_commit(waits_until, results))
 }
 
-fn change_all(broker: &Broker, receipts: &[PopReceipt], change: VisibilityChange) -> Completion<Vec<SettleResult>> {
+fn change_all(
+    broker: &Broker,
+    receipts: &[PopReceipt],
+    change: VisibilityChange,
+    error: Option<&str>,
+) -> Completion<Vec<SettleResult>> {
     let mut last_end: Option<LogOffset> = None;
     let apply = |receipt: &PopReceipt| -> SettleResult {
-        let (handle, end) = VerifiedReceipt::new(broker, receipt)?.change(change)?;
+        let (handle, end) = VerifiedReceipt::new(broker, receipt)?.change(change, error)?;
         last_end = last_end.max(end);
         Ok(handle)
     };
@@ -200,7 +215,18 @@ fn store_dead_letter(broker: &Arc<Broker>, payer: Option<Connection>, receipt: P
         if *receipt.topic != *dead_letter_topic(&receipt.group)
             && let Some(stored) = &stored
         {
-            records.push(broker.popped_dead_letter(&receipt.group, stored, receipt.handle.pop_time)?);
+            let error = match &verified {
+                VerifiedReceipt::Queue(queue) if payer.is_some() => queue.reported_error(),
+                // The broker moves the message instead of delivering it, so the attempt before was the last one.
+                VerifiedReceipt::Queue(queue) => queue.previous_error(stored),
+                VerifiedReceipt::Lite(_) => None,
+            };
+            records.push(broker.popped_dead_letter(
+                &receipt.group,
+                stored,
+                receipt.handle.pop_time,
+                error.as_deref(),
+            )?);
         }
         let (payer, bytes) = match records.first() {
             Some(copy) => (payer.as_ref(), copy.body.len()),
@@ -249,10 +275,14 @@ impl<'r> VerifiedReceipt<'r> {
     }
 
     /// Returns the message's new handle, and the end of its records unless it is orderly.
-    fn change(&self, change: VisibilityChange) -> Result<(ReceiptHandle, Option<LogOffset>), BrokerError> {
+    fn change(
+        &self,
+        change: VisibilityChange,
+        error: Option<&str>,
+    ) -> Result<(ReceiptHandle, Option<LogOffset>), BrokerError> {
         admit_invisible_time(change.invisible_time)?;
         match self {
-            Self::Queue(queue) => queue.change(change),
+            Self::Queue(queue) => queue.change(change, error),
             Self::Lite(lite) => Ok((lite.change(change)?, None)),
         }
     }

@@ -50,7 +50,11 @@ pub(crate) async fn change_invisible_duration(
     let source = MessageSource::new(request.group.as_ref(), request.topic.as_ref())?;
     let invisible_time = invisible_time(request.invisible_duration, Duration::ZERO)?;
     let change = VisibilityChange { invisible_time, is_suspended: request.suspend() };
-    let handle = source.settle_one(call, &request.receipt_handle, Settlement::ChangeVisibility(change)).await?;
+    let settlement = match call.handler_error.as_deref() {
+        Some(error) => Settlement::Failure { change, error: error.to_owned() },
+        None => Settlement::ChangeVisibility(change),
+    };
+    let handle = source.settle_one(call, &request.receipt_handle, settlement).await?;
     Ok(v2::ChangeInvisibleDurationResponse { status: Some(ok_status()), receipt_handle: handle.to_string() })
 }
 

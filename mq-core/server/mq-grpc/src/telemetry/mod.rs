@@ -169,8 +169,13 @@ impl TelemetryStream {
         broker: &Arc<LocalBroker>,
         first: Option<Box<v2::TelemetryCommand>>,
     ) -> Result<(), StreamEnd> {
-        let call =
-            Call { broker: broker.clone(), session: broker.session(&self.caller)?, deadline: None, subscription: None };
+        let call = Call {
+            broker: broker.clone(),
+            session: broker.session(&self.caller)?,
+            deadline: None,
+            subscription: None,
+            handler_error: None,
+        };
         let mut registration = StreamRegistration::new(call.session.clone());
         call.service().repeat_missed_checks(call.connection());
         let mut group_changes = call.service().group_changes();

@@ -12,6 +12,7 @@ use mq_protocol::command::Command;
 use mq_protocol::header::SendMessage;
 use mq_protocol::properties::Properties;
 use mq_test_support::{FrameClient, eventually};
+use tonic::metadata::MetadataValue;
 
 use crate::fixture::{Client, Cluster, code, resource};
 
@@ -156,6 +157,16 @@ impl Consumer {
 
     /// Changes the invisible time, and returns the new handle.
     pub(crate) async fn change(&mut self, handle: &str, time: Duration, suspend: bool) -> Result<String, Code> {
+        self.change_with_error(handle, time, suspend, None).await
+    }
+
+    pub(crate) async fn change_with_error(
+        &mut self,
+        handle: &str,
+        time: Duration,
+        suspend: bool,
+        error: Option<&[u8]>,
+    ) -> Result<String, Code> {
         let request = v2::ChangeInvisibleDurationRequest {
             group: self.request.group.clone(),
             topic: self.topic(),
@@ -164,6 +175,10 @@ impl Consumer {
             suspend: Some(suspend),
             ..Default::default()
         };
+        let mut request = tonic::Request::new(request);
+        if let Some(error) = error {
+            request.metadata_mut().insert_bin("x-checkback-error-bin", MetadataValue::from_bytes(error));
+        }
         let response = self.client.change_invisible_duration(request).await.unwrap().into_inner();
         match code(&response.status) {
             Code::Ok => Ok(response.receipt_handle),

@@ -9,6 +9,7 @@ use mq_protocol::body::perm;
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::PopMessage;
+use mq_protocol::properties::{MAX_ERROR_BYTES, name};
 use mq_protocol::record::decode_all;
 use mq_test_support::{FrameClient, equal, eventually};
 
@@ -117,6 +118,66 @@ async fn message_is_a_dead_letter_after_its_attempts_of_which_a_suspended_one_is
         assert_eq!(summary(&consumer.receive().await), "b#1", "orderly: {is_orderly}");
         assert_eq!(summary(&cluster.dead_letter_consumer().await.receive().await), "a#1");
     }
+}
+
+#[tokio::test]
+async fn dead_letter_has_the_error_of_its_last_attempt() {
+    let too_long = [b"two\nlines \xff".as_slice(), [b'x'; MAX_ERROR_BYTES].as_slice()].concat();
+    let start = "two lines \u{fffd}";
+    let stored = format!("{start}{}", "x".repeat(MAX_ERROR_BYTES - start.len()));
+    let cases = [(Some(too_long.as_slice()), Some(stored.as_str())), (None, None)];
+    for is_orderly in [false, true] {
+        for (last_error, expected) in cases {
+            let cluster = Cluster::start().await;
+            let mut consumer = cluster
+                .set_up_consumer(|group| {
+                    group.retry_max_times = 1;
+                    group.consume_message_orderly = is_orderly;
+                })
+                .await;
+            consumer.request.batch_size = 1;
+            cluster.produce(&["a"]).await;
+            for (attempt, error) in [("a#1", Some(b"first".as_slice())), ("a#2", last_error)] {
+                let received = consumer.receive().await;
+                assert_eq!(summary(&received), attempt, "orderly: {is_orderly}");
+                consumer.change_with_error(&received[0].handle, Duration::ZERO, false, error).await.unwrap();
+            }
+            // An orderly message becomes a dead letter at the next receive.
+            cluster.produce(&["b"]).await;
+            assert_eq!(summary(&consumer.receive().await), "b#1", "orderly: {is_orderly}");
+            let admin = cluster.admin();
+            let newest = async || admin.newest_dead_letters(GROUP, 1).await.unwrap_or_default().pop();
+            let dead_letter = eventually("the dead letter", newest).await;
+            assert_eq!(dead_letter.property(name::HANDLER_ERROR), expected, "orderly: {is_orderly}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn error_of_a_message_that_waits_for_its_retry_survives_a_restart() {
+    let mut cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|_| {}).await;
+    cluster.produce(&["a"]).await;
+    let handle = consumer.receive().await.remove(0).handle;
+    consumer.change_with_error(&handle, HOUR, false, Some(b"no stock".as_slice())).await.unwrap();
+    cluster.restart().await;
+    assert_eq!(cluster.first_message_state().await.error.as_deref(), Some("no stock"));
+}
+
+#[tokio::test]
+async fn ordered_message_shows_its_error_until_it_is_acknowledged() {
+    let cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|_| {}).await;
+    consumer.asks_for_order = true;
+    cluster.produce(&["a"]).await;
+    let mut handle = consumer.receive().await.remove(0).handle;
+    for error in ["first", "second"] {
+        consumer.change_with_error(&handle, Duration::ZERO, true, Some(error.as_bytes())).await.unwrap();
+        handle = consumer.receive().await.remove(0).handle;
+        assert_eq!(cluster.first_message_state().await.error.as_deref(), Some(error));
+    }
+    assert_eq!(consumer.ack(&handle).await, Code::Ok);
+    assert_eq!(cluster.first_message_state().await.error, None);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+import traceback
 from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
@@ -35,6 +36,8 @@ _HEARTBEAT_INTERVAL_S = 10
 _BACKOFF_S = 1
 # The longest invisible duration that the broker accepts.
 _MAX_INVISIBLE_S = 12 * 3600
+# The broker keeps this much of a handler's error.
+_MAX_ERROR_BYTES = 1024
 # The broker passes these as user properties, because the checkers of official clients read them.
 _BROKER_PROPERTIES = ("__transactionId__", "TRANSACTION_CHECK_TIMES")
 
@@ -254,7 +257,8 @@ class Subscription:
                 place = f"queue {lease.system.queue_id}, offset {lease.system.queue_offset}"
                 name = f"{message.id} of {message.topic} ({place}, attempt {message.delivery_attempt})"
                 _log.error("message %s was not handled by group %s", name, self.group, exc_info=delivery.error)
-                calls.append(self._hide(lease, _BACKOFF_S if self.ordered else self.invisible_s, suspend=self.ordered))
+                delay_s = _BACKOFF_S if self.ordered else self.invisible_s
+                calls.append(self._hide(lease, delay_s, suspend=self.ordered, failure=delivery.error))
             else:
                 details = {"checkback_message": message, "checkback_outcome": delivery.outcome}
                 _log.debug("message %s of %s: %s", message.id, message.topic, delivery.outcome, extra=details)
@@ -270,13 +274,16 @@ class Subscription:
         except CheckbackError as error:
             _log.warning("group %s cannot acknowledge messages of %s: %s", self.group, topic, error)
 
-    async def _hide(self, lease: _Lease, duration_s: float, *, suspend: bool) -> None:
-        """Makes the message invisible for `duration_s` from now."""
+    async def _hide(
+        self, lease: _Lease, duration_s: float, *, suspend: bool, failure: BaseException | None = None
+    ) -> None:
+        """Makes the message invisible for `duration_s` from now, and reports the failure of its handler."""
         message = lease.delivery.message
         lease.is_suspended = suspend
         try:
             responses = await self._call(
                 "ChangeInvisibleDuration",
+                headers=None if failure is None else {"x-checkback-error-bin": _describe(failure)},
                 topic={"name": message.topic},
                 message_id=message.id,
                 receipt_handle=lease.system.receipt_handle,
@@ -294,6 +301,13 @@ class Subscription:
     async def _pause(self, duration_s: float) -> None:
         with suppress(asyncio.TimeoutError):
             await asyncio.wait_for(self._closing.wait(), duration_s)
+
+
+def _describe(error: BaseException) -> bytes:
+    """Returns the error's type and message. The broker replaces a character that the limit has cut."""
+    # Unlike `str`, this does not raise if the error's `__str__` does.
+    text = "".join(traceback.format_exception_only(type(error), error))
+    return text.strip().encode(errors="replace")[:_MAX_ERROR_BYTES]
 
 
 def _duration(seconds: float) -> dict[str, int]:

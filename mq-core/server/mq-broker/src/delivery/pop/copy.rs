@@ -8,8 +8,15 @@ use mq_protocol::message_id::offset_id;
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 
-/// Returns the copy for `topic` of a message that was popped at `pop_time`, with one more attempt.
-pub(crate) fn retry_copy(store_host: SocketAddr, stored: StoredMessage, topic: &str, pop_time: UnixMillis) -> Message {
+/// Returns the copy for `topic` of a message that was popped at `pop_time`, with one more attempt. `error` is the
+/// handler's error in the last attempt. Without one, the copy loses the error of an earlier attempt.
+pub(crate) fn retry_copy(
+    store_host: SocketAddr,
+    stored: StoredMessage,
+    topic: &str,
+    pop_time: UnixMillis,
+    error: Option<&str>,
+) -> Message {
     let StoredMessage { message, log_offset, .. } = stored;
     let mut properties = message.parsed_properties();
     properties.remove(name::POP_CK);
@@ -19,6 +26,7 @@ pub(crate) fn retry_copy(store_host: SocketAddr, stored: StoredMessage, topic: &
     if properties.get(name::ORIGIN_MESSAGE_ID).is_none() {
         properties.set(name::ORIGIN_MESSAGE_ID, offset_id(message.store_host, log_offset));
     }
+    properties.set_handler_error(error.unwrap_or_default());
     Message {
         topic: topic.into(),
         queue_id: QueueId(0),

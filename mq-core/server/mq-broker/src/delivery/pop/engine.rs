@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_INVISIBLE, MAX_RENEWAL};
 
+/// The memory for the handler errors of all checkpoints. An error that does not fit is dropped, and its message stays.
+const MAX_TOTAL_ERROR_BYTES: usize = 64 << 20;
+
 /// A queue that a group reads. The topic may be a retry topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct GroupQueue {
@@ -56,6 +59,15 @@ struct PopCheckpoint {
     first_popped_at: UnixMillis,
     by_consumer: bool,
     is_suspended: bool,
+    /// The handler's error. Only the checkpoint of a change has one, so it belongs to a single message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    error: Option<Box<str>>,
+}
+
+impl PopCheckpoint {
+    fn error_bytes(&self) -> usize {
+        self.error.as_deref().map_or(0, str::len)
+    }
 }
 
 /// The state of a checkpoint after the records below `read_until`. It replaces them, which frees their files.
@@ -83,6 +95,8 @@ pub(crate) struct ExpiredPopCheckpoint {
     pub(crate) by_consumer: bool,
     /// True if the next delivery does not count as another attempt.
     pub(crate) is_suspended: bool,
+    /// The handler's error, if the consumer has reported one.
+    pub(crate) error: Option<Box<str>>,
 }
 
 #[derive(Default)]
@@ -94,6 +108,7 @@ pub(crate) struct PopEngine {
     group_queues: HashMap<Arc<GroupQueue>, usize>,
     groups: HashMap<ByteString, usize>,
     messages: usize,
+    error_bytes: usize,
     /// No checkpoint was popped later.
     latest_pop: UnixMillis,
 }
@@ -136,13 +151,18 @@ impl PopEngine {
         let due = not_before.map_or(due, |not_before| due.max(not_before));
         let by_consumer = record.from.is_some();
         let is_suspended = record.is_suspended;
+        let error = record.error.as_deref().map(Box::<str>::from);
         self.insert(
             id,
-            PopCheckpoint { needs, open, due: Some(due), popped_at, first_popped_at, by_consumer, is_suspended },
+            PopCheckpoint { needs, open, due: Some(due), popped_at, first_popped_at, by_consumer, is_suspended, error },
         );
     }
 
-    fn insert(&mut self, id: PopCheckpointId, checkpoint: PopCheckpoint) {
+    fn insert(&mut self, id: PopCheckpointId, mut checkpoint: PopCheckpoint) {
+        if self.error_bytes + checkpoint.error_bytes() > MAX_TOTAL_ERROR_BYTES {
+            checkpoint.error = None;
+        }
+        self.error_bytes += checkpoint.error_bytes();
         *self.group_queues.entry(id.group_queue.clone()).or_default() += checkpoint.open.len();
         *self.groups.entry(id.group_queue.group.clone()).or_default() += checkpoint.open.len();
         self.messages += checkpoint.open.len();
@@ -275,6 +295,7 @@ impl PopEngine {
                 popped_at: checkpoint.popped_at,
                 by_consumer,
                 is_suspended: checkpoint.is_suspended,
+                error: checkpoint.error.clone(),
             });
         }
         expired
@@ -314,6 +335,11 @@ impl PopEngine {
     /// Returns true if the checkpoint still has this message.
     pub(crate) fn is_open(&self, id: &PopCheckpointId, offset: QueueOffset) -> bool {
         self.checkpoints.get(id).is_some_and(|checkpoint| checkpoint.open.contains(&offset))
+    }
+
+    /// Returns the handler's error that came with a checkpoint.
+    pub(crate) fn error(&self, id: &PopCheckpointId) -> Option<&str> {
+        self.checkpoints.get(id)?.error.as_deref()
     }
 
     /// Returns when an unacknowledged message was popped and when its time ends. Scans all checkpoints if the queue has
@@ -371,6 +397,7 @@ impl PopEngine {
         if checkpoint.open.is_empty() {
             let checkpoint = self.checkpoints.remove(id).expect("found above");
             self.release(checkpoint.needs);
+            self.error_bytes -= checkpoint.error_bytes();
             if let Some(due) = checkpoint.due {
                 self.due.remove(&(due, id.clone()));
             }

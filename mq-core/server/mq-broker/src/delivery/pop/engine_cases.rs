@@ -45,6 +45,7 @@ fn checkpoint(words: &[&str]) -> (PopCheckpointRecord, RevivePosition) {
         re_put_times: None,
         from,
         is_suspended: false,
+        error: None,
     };
     (record, RevivePosition { queue_id: number(queue), offset: number(offset) })
 }

@@ -323,6 +323,35 @@ impl PopState {
         popped.or_else(|| self.orders.lock().held(group_queue, offset))
     }
 
+    /// Returns the handler's error that a consumer has reported for the delivery that a handle names.
+    pub(crate) fn reported_error(&self, group_queue: GroupQueue, handle: &ReceiptHandle) -> Option<String> {
+        if handle.revive_qid == ORDERLY {
+            let orders = self.orders.lock();
+            let failure = orders.failure(&group_queue, handle.offset?)?;
+            return (!failure.is_redelivered).then(|| failure.error.clone());
+        }
+        let id = PopCheckpointId {
+            group_queue: Arc::new(group_queue),
+            start: handle.start_offset,
+            pop_time: handle.pop_time,
+        };
+        self.journal.lock().engine.error(&id).map(str::to_owned)
+    }
+
+    /// Returns the handler's last error for an unacknowledged message that was popped at `pop_time`. An orderly pop
+    /// also knows the error of the attempt before.
+    pub(crate) fn last_error(
+        &self,
+        group_queue: &GroupQueue,
+        offset: QueueOffset,
+        pop_time: UnixMillis,
+    ) -> Option<String> {
+        // The checkpoint of a change starts at its only message.
+        let id = PopCheckpointId { group_queue: Arc::new(group_queue.clone()), start: offset, pop_time };
+        let unordered = self.journal.lock().engine.error(&id).map(str::to_owned);
+        unordered.or_else(|| self.orders.lock().failure(group_queue, offset).map(|failure| failure.error.clone()))
+    }
+
     /// Returns the unacknowledged messages of all groups.
     pub(crate) fn in_flight_in_total(&self) -> usize {
         self.journal.lock().engine.in_flight_in_total()

@@ -46,6 +46,18 @@ pub(crate) struct OrderInfo {
     /// Our own field, about the first message. Unlike `consumed`, it includes suspended deliveries.
     #[serde(skip_serializing_if = "Option::is_none")]
     redeliveries: Option<Redeliveries>,
+    /// The last failure that a consumer has reported. It stays in memory, because each change writes the whole table.
+    #[serde(skip)]
+    failure: Option<HandlerFailure>,
+}
+
+/// The error of a message's handler.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct HandlerFailure {
+    offset: QueueOffset,
+    pub(super) error: String,
+    /// True if the message has been delivered again since.
+    pub(super) is_redelivered: bool,
 }
 
 impl OrderInfo {
@@ -96,6 +108,16 @@ impl OrderInfo {
 
     fn redeliveries(&self, offset: QueueOffset) -> Option<Redeliveries> {
         if self.offsets.first() == Some(&offset.0) { self.redeliveries } else { None }
+    }
+
+    /// Returns the failure that the next pop keeps. It is stale once a later attempt has ended without an error.
+    fn failure_for_next_pop(&self) -> Option<HandlerFailure> {
+        let failure = self.failure.as_ref()?;
+        let is_stale = failure.is_redelivered && !self.suspended.contains(&failure.offset.0);
+        if is_stale || self.held(failure.offset).is_none() {
+            return None;
+        }
+        Some(HandlerFailure { is_redelivered: true, ..failure.clone() })
     }
 
     fn next_offset(&self) -> Option<QueueOffset> {
@@ -238,6 +260,7 @@ impl OrderlyPops {
                 let redeliveries = info.redeliveries.get_or_insert(Redeliveries { count: 0, since: pop_time });
                 redeliveries.count = redeliveries.count.saturating_add(1);
             }
+            info.failure = if again { before.failure.clone() } else { before.failure_for_next_pop() };
             info.consumed = if again { before.consumed } else { counted(&before, offsets) };
         }
         let attempts = DeliveryCounts {
@@ -286,6 +309,29 @@ impl OrderlyPops {
             info.suspended.extend(is_suspended.then_some(offset.0));
             self.put(group_queue.clone(), info);
         }
+    }
+
+    /// Notes the error of a message's handler. A queue keeps only its last one.
+    pub(crate) fn note_error(
+        &mut self,
+        group_queue: &GroupQueue,
+        offset: QueueOffset,
+        pop_time: UnixMillis,
+        error: &str,
+    ) {
+        if let Some(info) = self.table.get_mut(group_queue)
+            && info.pop_time == pop_time
+            && info.held(offset).is_some()
+        {
+            info.failure = Some(HandlerFailure { offset, error: error.to_owned(), is_redelivered: false });
+        }
+    }
+
+    /// Returns the last failure of an unacknowledged message.
+    pub(super) fn failure(&self, group_queue: &GroupQueue, offset: QueueOffset) -> Option<&HandlerFailure> {
+        let info = self.table.get(group_queue)?;
+        info.held(offset)?;
+        info.failure.as_ref().filter(|failure| failure.offset == offset)
     }
 
     /// Removes a queue's state, so that its next pop waits for nothing.

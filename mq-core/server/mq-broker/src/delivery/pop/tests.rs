@@ -115,6 +115,7 @@ impl PopGroupFixture {
             re_put_times: None,
             from: None,
             is_suspended: false,
+            error: None,
         }
     }
 

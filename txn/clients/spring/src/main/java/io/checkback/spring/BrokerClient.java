@@ -37,6 +37,7 @@ import java.time.Instant;
 import java.time.ZoneOffset;
 import java.time.format.DateTimeFormatter;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.UUID;
@@ -57,6 +58,8 @@ final class BrokerClient {
     private static final Duration LONG_POLL = Duration.ofSeconds(2);
     /** This is above gRPC's default of 4 MiB, which a body alone may take. */
     private static final int MAX_RESPONSE_BYTES = 16 << 20;
+    /** The broker keeps this much of a handler's error. */
+    private static final int MAX_ERROR_BYTES = 1024;
     private static final DateTimeFormatter DATE_TIME =
             DateTimeFormatter.ofPattern("yyyyMMdd'T'HHmmss'Z'").withZone(ZoneOffset.UTC);
 
@@ -180,6 +183,28 @@ final class BrokerClient {
 
     /** Makes the message invisible for this time from now. */
     void hide(Lease lease, Duration duration, boolean suspend) {
+        hide(lease, duration, suspend, new Metadata());
+    }
+
+    /** Makes a failed message invisible for this time from now, and reports its failure. */
+    void hideFailed(Lease lease, Duration duration, boolean suspend) {
+        var headers = new Metadata();
+        headers.put(Metadata.Key.of("x-checkback-error-bin", Metadata.BINARY_BYTE_MARSHALLER), describe(lease.delivery.failure));
+        hide(lease, duration, suspend, headers);
+    }
+
+    /** Returns the type and the message of a failure and of its cause. The broker replaces a character that the limit has cut. */
+    private static byte[] describe(Throwable failure) {
+        var text = String.valueOf(failure);
+        var cause = failure.getCause();
+        if (cause != null && !text.contains(String.valueOf(cause))) {
+            text += "; caused by " + cause;
+        }
+        var bytes = text.getBytes(UTF_8);
+        return Arrays.copyOf(bytes, Math.min(bytes.length, MAX_ERROR_BYTES));
+    }
+
+    private void hide(Lease lease, Duration duration, boolean suspend, Metadata headers) {
         synchronized (lease) {
             lease.isSuspended = suspend;
             var request = ChangeInvisibleDurationRequest.newBuilder()
@@ -190,7 +215,7 @@ final class BrokerClient {
                     .setInvisibleDuration(toProto(duration))
                     .setSuspend(suspend)
                     .build();
-            call(Duration.ZERO, new Metadata(), stub -> {
+            call(Duration.ZERO, headers, stub -> {
                 var response = stub.changeInvisibleDuration(request);
                 if (response.getStatus().getCode() == Code.OK) {
                     lease.receiptHandle = response.getReceiptHandle();

@@ -204,7 +204,8 @@ public final class InboxConsumer implements AutoCloseable {
         LOG.error("message " + delivery.message.id() + " of " + options.topic() + " (queue " + delivery.queue + ", offset "
                 + lease.offset + ", attempt " + delivery.message.attempt() + ") was not handled by group " + options.group(),
                 delivery.failure);
-        hide(lease, options.ordered() ? BACKOFF : invisibleTime, options.ordered());
+        var delay = options.ordered() ? BACKOFF : invisibleTime;
+        attempt("change an invisible time", () -> broker.hideFailed(lease, delay, options.ordered()));
     }
 
     private void withdraw(Lease lease) {
