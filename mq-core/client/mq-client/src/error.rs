@@ -7,7 +7,7 @@ use mq_net::round_timeout;
 use mq_process::TaskPanicError;
 use mq_protocol::ByteString;
 use mq_protocol::codes::{request, response};
-use mq_protocol::rejections;
+use mq_protocol::rejections::{self, RejectionCause};
 
 use crate::security::SecurityError;
 
@@ -93,6 +93,8 @@ pub struct Rejection {
     pub code: i32,
     /// The server's explanation. It may be empty.
     pub remark: ByteString,
+    /// The cause, if the code does not tell it. Only Checkback's servers send one.
+    pub cause: Option<RejectionCause>,
 }
 
 /// A request that failed, or that a server rejected.
@@ -142,6 +144,12 @@ impl CallError {
     #[must_use]
     pub fn is_denied(&self) -> bool {
         matches!(self, Self::Request(RequestError::Security { .. })) || self.code() == Some(response::NO_PERMISSION)
+    }
+
+    /// Says whether a server requires credentials, and the request had none.
+    #[must_use]
+    pub fn is_unsigned(&self) -> bool {
+        matches!(self, Self::Rejected(Rejection { cause: Some(RejectionCause::Unsigned), .. }))
     }
 
     /// Says whether a change of master causes such an error, so that the next master may serve the request.
@@ -289,6 +297,17 @@ impl ClientError {
             _ => false,
         }
     }
+
+    /// Says whether a server requires credentials, and the request had none.
+    #[must_use]
+    pub fn is_unsigned(&self) -> bool {
+        match self {
+            Self::Route(RouteError::Denied { cause, .. }) => cause.is_unsigned(),
+            Self::Call(error) => error.is_unsigned(),
+            Self::PartialFailure { reason, .. } => reason.is_unsigned(),
+            _ => false,
+        }
+    }
 }
 
 /// A message that was not acknowledged.
@@ -370,6 +389,16 @@ impl SendError {
         }
     }
 
+    /// Says whether a server requires credentials, and the request had none.
+    #[must_use]
+    pub fn is_unsigned(&self) -> bool {
+        match &*self.reason {
+            SendFailure::Route(RouteError::Denied { cause, .. }) => cause.is_unsigned(),
+            SendFailure::Call(error) => error.is_unsigned(),
+            _ => false,
+        }
+    }
+
     fn summary(&self) -> String {
         let Self { message_id, topic, attempts, .. } = self;
         if matches!(*self.reason, SendFailure::Invalid(_)) && *attempts == 0 {
@@ -396,7 +425,13 @@ mod tests {
     fn send_may_be_stored_only_when_the_outcome_is_unknown() {
         let address = ByteString::from_static("127.0.0.1:10911");
         let rejected = |code| {
-            CallError::Rejected(Rejection { address: address.clone(), request: 310, code, remark: ByteString::new() })
+            CallError::Rejected(Rejection {
+                address: address.clone(),
+                request: 310,
+                code,
+                remark: ByteString::new(),
+                cause: None,
+            })
         };
         let timeout = Duration::from_secs(3);
         for (error, may) in [
@@ -414,6 +449,7 @@ mod tests {
                     request: 310,
                     code: 14,
                     remark: rejections::IN_DOUBT.into(),
+                    cause: None,
                 }),
                 true,
             ),

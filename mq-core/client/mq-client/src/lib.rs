@@ -52,6 +52,7 @@ pub use mq_process::{Supervisor, TaskPanicError};
 pub use mq_protocol::body::{InboxStatus, MessageQueue, StuckKey, TxnActionRequest};
 pub use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
 pub use mq_protocol::properties::{Properties, name as property};
+pub use mq_protocol::rejections::RejectionCause;
 pub use producer::{
     CheckResponse, HalfReceipt, MAX_PARTS, OpenTransactionCountFn, Producer, ProducerBuilder, ProducerOptions,
     SendReceipt, SendStatus, TransactionCheck, TransactionChecker, Verdict,

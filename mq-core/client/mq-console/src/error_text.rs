@@ -58,8 +58,13 @@ mod tests {
             RequestError::Connect { address: "n:1".into(), reason: "Connection refused (os error 111)".into() };
         let no_route =
             RouteError::NoNameServer { topic: "t".into(), names: "n:1".into(), last: Box::new(refused.into()) };
-        let rejection =
-            Rejection { address: "b:1".into(), request: 28, code: 1, remark: "no disk\n\tat Store.put".into() };
+        let rejection = Rejection {
+            address: "b:1".into(),
+            request: 28,
+            code: 1,
+            remark: "no disk\n\tat Store.put".into(),
+            cause: None,
+        };
         let cases: [(ClientError, &str); 4] = [
             (timeout(2_999_871_204).into(), "b:1 did not respond within 3 s"),
             (timeout(249_700_000).into(), "b:1 did not respond within 0.25 s"),

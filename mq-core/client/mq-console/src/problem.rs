@@ -11,7 +11,6 @@ use axum::http::StatusCode;
 use axum::http::header::{ALLOW, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use mq_admin::ResendError;
-use mq_auth::AuthenticationError;
 use mq_client::{CallError, ClientError, RouteError, SendError, SendFailure};
 use mq_http::Problem;
 use mq_protocol::codes::response;
@@ -75,9 +74,7 @@ impl ProblemKind {
             Some(response::TOPIC_NOT_EXIST | response::SUBSCRIPTION_GROUP_NOT_EXIST | response::QUERY_NOT_FOUND) => {
                 Self::NotFound
             }
-            Some(response::NO_PERMISSION) if error.to_string().contains(&AuthenticationError::Unsigned.to_string()) => {
-                Self::LoginRequired
-            }
+            Some(response::NO_PERMISSION) if error.is_unsigned() => Self::LoginRequired,
             Some(response::NO_PERMISSION) => Self::Denied,
             Some(response::SYSTEM_BUSY) => Self::Busy,
             Some(_) => Self::Rejected,

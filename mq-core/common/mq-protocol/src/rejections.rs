@@ -1,11 +1,43 @@
 //! Explains each response code, and what to do about it.
 
 use crate::codes::response;
+use crate::ext::ExtFields;
 
 /// Begins the remark of a rejected request that may still take effect. Its code is one after which clients try again.
 pub const IN_DOUBT: &str = "[IN_DOUBT]";
 /// Begins the remark of a name server that knows the controller's leader. A space and the leader's address follow.
 pub const NOT_LEADER_REMARK: &str = "this name server does not lead the controller; ask";
+
+/// The extension field of a response that names its [`RejectionCause`]. Apache's clients ignore it.
+const CAUSE_FIELD: &str = "checkbackCause";
+
+/// Why a server rejected a request, where the response code does not tell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RejectionCause {
+    /// The request has no credentials, and the server requires them.
+    Unsigned,
+}
+
+impl RejectionCause {
+    /// Adds this cause to the fields of a response.
+    pub fn encode(self, fields: &mut ExtFields) {
+        let name = match self {
+            Self::Unsigned => "unsigned",
+        };
+        fields.push(CAUSE_FIELD, name);
+    }
+
+    /// Returns `None` if the response names no cause, or an unknown one.
+    #[must_use]
+    pub fn decode(fields: &ExtFields) -> Option<Self> {
+        let name: &str = fields.get(CAUSE_FIELD)?;
+        match name {
+            "unsigned" => Some(Self::Unsigned),
+            _ => None,
+        }
+    }
+}
 
 /// A sentence without its full stop. The server's own remark follows it.
 #[must_use]

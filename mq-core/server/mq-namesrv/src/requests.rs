@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use mq_auth::{UserError, UserTable};
+use mq_auth::{AuthenticationError, UserError, UserTable};
 use mq_protocol::body::{self, BodyError, DataVersion, KvTable, MASTER_ID, TopicList, TopicRoute};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -16,6 +16,7 @@ use mq_protocol::header::{
 };
 use mq_protocol::java_properties;
 use mq_protocol::rate_claims::{ClaimError, RateClaims};
+use mq_protocol::rejections::RejectionCause;
 use mq_protocol::topic::{self, TopicOrGroupNameError};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -146,10 +147,14 @@ pub(crate) fn handle(
         state.eviction.note_route_request(peer.caller.address);
     }
     admit_and_serve(state, peer, command).unwrap_or_else(|rejection| {
+        let mut response = command.error(rejection.code(), rejection.to_string());
         if let NamesrvRequestError::Access(error) = &rejection {
             state.access.log_rejection(&peer.caller, command, error);
+            if matches!(error, AccessError::Authentication(AuthenticationError::Unsigned)) {
+                RejectionCause::Unsigned.encode(&mut response.ext);
+            }
         }
-        ReadyOrDeferredResponse::Now(command.error(rejection.code(), rejection.to_string()))
+        ReadyOrDeferredResponse::Now(response)
     })
 }
 

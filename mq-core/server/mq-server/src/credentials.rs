@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use clap::Args;
-use mq_auth::AuthenticationError;
+use mq_admin::ResendError;
 use mq_broker::BrokerConfig;
-use mq_client::{Credentials, SecurityOptions};
+use mq_client::{CallError, ClientError, Credentials, SecurityOptions, SendError};
 use mq_net::{Connector, NodeTls, TlsConnector};
 use serde::{Deserialize, Serialize};
 
@@ -80,9 +80,7 @@ impl ClientSecurityFlags {
 
 /// Says how a tool gets credentials, if a server has rejected a request that had none.
 pub(crate) fn with_credentials_hint(error: anyhow::Error) -> anyhow::Error {
-    // The response code does not tell, because a read-only topic has the same.
-    let unsigned = AuthenticationError::Unsigned.to_string();
-    if error.chain().any(|cause| cause.to_string().contains(&unsigned)) {
+    if error.chain().any(is_unsigned) {
         error.context(
             "this cluster needs credentials: set MQ_ACCESS_KEY, MQ_SECRET_KEY_FILE and MQ_CA_FILE, \
              or give a node certificate with --tls-cert, --tls-key and --tls-ca. \
@@ -91,6 +89,13 @@ pub(crate) fn with_credentials_hint(error: anyhow::Error) -> anyhow::Error {
     } else {
         error
     }
+}
+
+fn is_unsigned(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.downcast_ref::<ClientError>().is_some_and(ClientError::is_unsigned)
+        || error.downcast_ref::<CallError>().is_some_and(CallError::is_unsigned)
+        || error.downcast_ref::<SendError>().is_some_and(SendError::is_unsigned)
+        || matches!(error.downcast_ref::<ResendError>(), Some(ResendError::Client(error)) if error.is_unsigned())
 }
 
 /// A server for which this OS user has saved credentials.

@@ -20,6 +20,7 @@ use mq_protocol::ByteString;
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::frame::{FrameError, MAX_FRAME_BYTES};
+use mq_protocol::rejections::RejectionCause;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::yield_now;
@@ -228,7 +229,8 @@ impl Connection {
 
     pub(crate) fn rejection(&self, request: i32, response: &Command) -> Rejection {
         let remark = response.remark.clone().unwrap_or_default();
-        Rejection { address: self.0.address.clone(), request, code: response.code, remark }
+        let cause = RejectionCause::decode(&response.ext);
+        Rejection { address: self.0.address.clone(), request, code: response.code, remark, cause }
     }
 
     pub(crate) fn unreadable(&self, request: i32, reason: impl ToString) -> CallError {

@@ -9,6 +9,7 @@ use mq_auth::{
     ResourceType, User,
 };
 use mq_net::LogThrottle;
+use mq_protocol::rejections::RejectionCause;
 use mq_protocol::topic;
 use smallvec::SmallVec;
 use tokio_util::task::TaskTracker;
@@ -299,6 +300,7 @@ fn printable(resource: Resource<'_>) -> String {
 
 impl From<AuthenticationError> for BrokerError {
     fn from(error: AuthenticationError) -> Self {
-        Self::new(ErrorKind::Unauthenticated, error.to_string())
+        let cause = (error == AuthenticationError::Unsigned).then_some(RejectionCause::Unsigned);
+        Self { cause, ..Self::new(ErrorKind::Unauthenticated, error.to_string()) }
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use mq_protocol::cluster::MOVING;
 use mq_protocol::ids::{LogOffset, QueueOffset};
+use mq_protocol::rejections::RejectionCause;
 
 /// The class of a [`BrokerError`]. It tells a client what to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,11 +77,12 @@ pub enum ErrorKind {
 pub struct BrokerError {
     pub(crate) kind: ErrorKind,
     pub(crate) message: Cow<'static, str>,
+    pub(crate) cause: Option<RejectionCause>,
 }
 
 impl BrokerError {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, message: message.into() }
+        Self { kind, message: message.into(), cause: None }
     }
 
     #[must_use]

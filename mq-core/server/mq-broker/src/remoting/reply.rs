@@ -78,7 +78,11 @@ impl Response {
     }
 
     pub(super) fn error(error: &BrokerError) -> Self {
-        Self::new(response_code(error.kind()), Some(error.message().into()))
+        let mut response = Self::new(response_code(error.kind()), Some(error.message().into()));
+        if let Some(cause) = error.cause {
+            cause.encode(&mut response.head.ext);
+        }
+        response
     }
 
     pub(super) fn with_header(mut self, header: &impl Header) -> Self {

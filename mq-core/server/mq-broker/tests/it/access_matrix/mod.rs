@@ -18,6 +18,7 @@ use mq_protocol::command::Command;
 use mq_protocol::frame::HeaderFormat;
 use mq_protocol::header::SendMessageResponse;
 use mq_protocol::message_id::parse_offset_id;
+use mq_protocol::rejections::RejectionCause;
 use mq_test_support::{FrameClient, eventually, matching};
 use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
@@ -92,6 +93,7 @@ enum Outcome {
 fn outcome((_, needs, fields, body): Sample, response: &Command) -> Outcome {
     let remark = response.remark.as_deref().unwrap_or_default();
     let says = |error: AuthenticationError| remark == error.to_string();
+    let is_unsigned = RejectionCause::decode(&response.ext) == Some(RejectionCause::Unsigned);
     let has_any = |parts: [&str; 2]| parts.iter().any(|part| remark.contains(part));
     let is_denial = (remark.starts_with("user ") && has_any([" may not ", " lacks the right "]))
         || has_any(["only nodes may send", "is for nodes only"]);
@@ -99,16 +101,15 @@ fn outcome((_, needs, fields, body): Sample, response: &Command) -> Outcome {
     let rejection = match response.code {
         response::REQUEST_CODE_NOT_SUPPORTED if needs == Needs::Unsupported => Outcome::Unsupported,
         response::NO_PERMISSION if is_denial => Outcome::Denied,
-        response::NO_PERMISSION
-            if says(AuthenticationError::Unsigned) || says(AuthenticationError::Failed(FailureCause::UnknownUser)) =>
-        {
+        response::NO_PERMISSION if is_unsigned || says(AuthenticationError::Failed(FailureCause::UnknownUser)) => {
             Outcome::Unauthenticated
         }
         _ if is_malformed || says(AuthenticationError::Throttled) => return Outcome::Inconclusive,
         _ => return Outcome::Admitted,
     };
-    // Every response to a send has these constant fields.
-    let has_fields = response.ext.iter().any(|(name, _)| !["MSG_REGION", "TRACE_ON"].contains(&&**name));
+    // Every response to a send has the first two fields, which are constant.
+    let has_fields =
+        response.ext.iter().any(|(name, _)| !["MSG_REGION", "TRACE_ON", "checkbackCause"].contains(&&**name));
     if has_fields || !response.body.is_empty() { Outcome::RejectedWithData } else { rejection }
 }
 
