@@ -36,7 +36,7 @@ use crate::consumer::InboxLookupFn;
 use crate::error::{CallError, ClientError, RequestError, RouteError};
 use crate::message::ReceivedMessage;
 use crate::name_servers::{ALL_BROKERS, NameServers};
-use crate::producer::CheckDispatcher;
+use crate::producer::{CheckDispatcher, RelayResponder};
 use crate::random_id;
 use crate::remoting::{BackoffWaitPolicy, Connection, ConnectionPool, InboundHandler};
 use crate::route::RouteCache;
@@ -153,6 +153,7 @@ pub(crate) struct RegisteredProducer {
     pub(crate) topics: Vec<ByteString>,
     pub(crate) databases: Vec<String>,
     pub(crate) checks: Option<Arc<CheckDispatcher>>,
+    pub(crate) relay: Option<RelayResponder>,
     /// It registers at all brokers, and not only at those of its topics.
     pub(crate) uses_all_brokers: bool,
     /// The tracer, which belongs to the producer. The reference is weak, because a strong one would keep this client
@@ -465,6 +466,7 @@ impl ClientInner {
             group_name: group.to_string(),
             checkback_topics: producer.topics.iter().map(ToString::to_string).collect(),
             checkback_databases: producer.databases.clone(),
+            checkback_relay: producer.relay.is_some(),
         });
         let consumers = self.consumers.lock();
         HeartbeatData {

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use mq_protocol::ByteString;
-use mq_protocol::body::{self, MessageQueue};
+use mq_protocol::body::{self, MessageQueue, RelayRequest};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{
@@ -24,6 +24,7 @@ impl ClientInner {
             request::GET_CONSUMER_RUNNING_INFO => self.running_info(connection, command),
             request::GET_CONSUMER_STATUS_FROM_CLIENT => self.positions(command),
             request::CONSUME_MESSAGE_DIRECTLY => self.consume_directly(connection, command).map(|()| None),
+            request::QUERY_RELAY => self.query_relay(connection, command).map(|()| None),
             request::CHECK_TRANSACTION_STATE
             | request::NOTIFY_CONSUMER_IDS_CHANGED
             | request::RESET_CONSUMER_CLIENT_OFFSET => Ok(Some(command.response(0))),
@@ -82,6 +83,23 @@ impl ClientInner {
         let connection = connection.clone();
         let response = command.response(0);
         mq_process::spawn(async move { connection.reply(&response.with_body(body::to_json(&result.await))) });
+        Ok(())
+    }
+
+    /// A task responds, because the relay reads its databases.
+    fn query_relay(&self, connection: &Connection, command: &Command) -> Result<(), String> {
+        let RelayRequest { group, query, .. } =
+            body::from_json("relay query", &command.body).map_err(|error| error.to_string())?;
+        let relay = self.producers.lock().get(group.as_str()).and_then(|producer| producer.relay.clone());
+        let relay = relay.ok_or_else(|| format!("group {group} has no relay here"))?;
+        let connection = connection.clone();
+        let command = command.clone();
+        mq_process::spawn(async move {
+            connection.reply(&match relay.respond(query).await {
+                Ok(report) => command.response(0).with_body(body::to_json(&report)),
+                Err(reason) => command.error(response::SYSTEM_BUSY, reason),
+            });
+        });
         Ok(())
     }
 

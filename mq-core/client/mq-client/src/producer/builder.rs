@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mq_protocol::ByteString;
+use mq_protocol::body::{RelayQuery, RelayReport};
 use mq_protocol::topic;
 
 use super::check::{CheckDispatcher, CheckFn, box_checker};
 use super::fault::BrokerAvoidanceTable;
-use super::{Producer, ProducerInner, ProducerOptions, TransactionChecker};
+use super::{Producer, ProducerInner, ProducerOptions, RelayResponder, TransactionChecker};
 use crate::client::{Client, ClientOptions, RegisteredProducer, SharedClientOrOptions};
 use crate::error::ClientError;
 use crate::security::SecurityOptions;
@@ -24,6 +25,7 @@ pub struct ProducerBuilder {
     options: ProducerOptions,
     topics: Vec<ByteString>,
     checker: Option<CheckFn>,
+    relay: Option<RelayResponder>,
     uses_all_brokers: bool,
 }
 
@@ -35,6 +37,7 @@ impl ProducerBuilder {
             options: ProducerOptions::default(),
             topics: Vec::new(),
             checker: None,
+            relay: None,
             uses_all_brokers: false,
         }
     }
@@ -103,6 +106,17 @@ impl ProducerBuilder {
         self
     }
 
+    /// Registers as the relay of the [declared databases](Producer::declare_database). Checkback's broker then passes the queries
+    /// of `mq explain` and of the console on to `report`, which has four seconds for each.
+    #[must_use]
+    pub fn relay<F>(mut self, report: impl Fn(RelayQuery) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = RelayReport> + Send + 'static,
+    {
+        self.relay = Some(RelayResponder::new(report));
+        self
+    }
+
     /// Registers the group and its topics at the brokers. If a server cannot be reached, this is not an error, and the
     /// producer tries again.
     ///
@@ -128,6 +142,7 @@ impl ProducerBuilder {
                 databases: Vec::new(),
                 topics: self.topics,
                 checks: self.checker.map(|checker| Arc::new(CheckDispatcher::new(checker))),
+                relay: self.relay,
                 uses_all_brokers: self.uses_all_brokers,
                 tracer: tracer.as_ref().map(Tracer::downgrade),
             };

@@ -11,6 +11,7 @@ mod outgoing_message;
 mod queue_selector;
 mod recall;
 mod receipt;
+mod relay;
 mod traces;
 mod transaction;
 
@@ -34,6 +35,7 @@ pub use capabilities::MAX_PARTS;
 pub(crate) use check::{CheckDispatcher, on_check};
 pub use check::{CheckResponse, TransactionCheck, TransactionChecker};
 pub use receipt::{HalfReceipt, SendReceipt, SendStatus, Verdict};
+pub(crate) use relay::RelayResponder;
 
 /// Sends messages for a group. A cheap handle: clone it into tasks.
 #[derive(Clone)]

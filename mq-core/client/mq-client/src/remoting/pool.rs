@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use futures_util::FutureExt;
 use mq_process::Supervisor;
 use mq_protocol::ByteString;
 use parking_lot::{Mutex, RwLock};
@@ -176,6 +177,7 @@ impl ConnectionSlot {
     async fn open(&self, pool: &ConnectionPool) -> Result<Arc<Connection>, RequestError> {
         let closed = || RequestError::Connect { address: self.address.clone(), reason: "the client is closed".into() };
         let inbound = pool.inbound.upgrade().ok_or_else(closed)?;
+        // Hiding this deep type keeps the futures of all callers within the compiler's recursion limit.
         let connection = Connection::open(
             self.address.clone(),
             pool.connect_timeout,
@@ -183,6 +185,7 @@ impl ConnectionSlot {
             &pool.supervisor,
             pool.inbound.clone(),
         )
+        .boxed()
         .await?;
         let unfinished = connection.clone().close_on_drop();
         inbound.on_connect(connection.clone()).await;

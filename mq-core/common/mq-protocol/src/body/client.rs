@@ -53,6 +53,9 @@ pub struct ProducerData {
     /// Our own field: the values of `CHECKBACK_DATABASE` for whose half messages this client can respond, in any topic.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub checkback_databases: Vec<String>,
+    /// Our own field: this client publishes the outboxes of those databases, and responds to QUERY_RELAY.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checkback_relay: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -63,6 +63,7 @@ use crate::tables::cluster::ClusterTable;
 use crate::tables::config_file::ConfigSaveError;
 use crate::tables::groups::GroupTable;
 use crate::tables::offsets::{OffsetTable, parse_lite_key};
+use crate::tables::outboxes::KnownOutboxTable;
 use crate::tables::topics::TopicTable;
 use crate::tables::users::DurableUserTable;
 pub use access::Requirement;
@@ -245,6 +246,7 @@ impl Broker {
                 offsets,
                 request_modes: MessageRequestModeTable::open(&config).map_err(on_config)?,
                 cluster: ClusterTable::open(&config).map_err(on_config)?,
+                outboxes: KnownOutboxTable::open(&config.config_directory()),
                 users,
                 audit: AuditLog::new(&config.store_root),
             },
@@ -323,7 +325,7 @@ impl Broker {
         .await
     }
 
-    /// Saves the consumer offsets, together with the progress of pops.
+    /// Saves the consumer offsets, together with the progress of pops and the known outboxes.
     pub(crate) fn save_offsets(&self) -> Result<(), ConfigSaveError> {
         let now = self.clock.now();
         // A slave copies this progress from its master.
@@ -334,7 +336,7 @@ impl Broker {
             self.metadata.topics.get(&group_queue.topic).is_some()
                 && self.metadata.groups.get(&group_queue.group).is_some()
         });
-        self.metadata.offsets.save(now).and(orders)
+        self.metadata.offsets.save(now).and(orders).and(self.metadata.outboxes.save(now))
     }
 
     /// Returns how many popped messages of a queue a group has not acknowledged. Its offset is after them.

@@ -38,6 +38,7 @@ use crate::tables::audit::AuditLog;
 use crate::tables::cluster::ClusterTable;
 use crate::tables::groups::{ConsumeStart, GroupTable};
 use crate::tables::offsets::{OffsetTable, TooManyOffsets};
+use crate::tables::outboxes::KnownOutboxTable;
 use crate::tables::topics::TopicTable;
 use crate::tables::users::DurableUserTable;
 
@@ -50,6 +51,7 @@ pub(crate) struct MetadataTables {
     pub(crate) offsets: OffsetTable,
     pub(crate) request_modes: MessageRequestModeTable,
     pub(crate) cluster: ClusterTable,
+    pub(crate) outboxes: KnownOutboxTable,
     pub(crate) users: Arc<DurableUserTable>,
     pub(crate) audit: AuditLog,
 }

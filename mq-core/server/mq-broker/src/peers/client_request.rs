@@ -29,6 +29,8 @@ pub enum BrokerToClientRequest {
     RunningInfo { fields: ExtFields },
     /// Has a consumer process one record outside of its queues. The fields are those of the operator's request.
     ConsumeDirectly { fields: ExtFields, broker_name: ByteString, record: Bytes },
+    /// Asks a relay about its databases. The body is an encoded `RelayRequest`.
+    QueryRelay { body: Bytes },
 }
 
 impl BrokerToClientRequest {
@@ -37,6 +39,7 @@ impl BrokerToClientRequest {
         match self {
             Self::CheckTransaction(CheckRequest { body, .. })
             | Self::Reply { body, .. }
+            | Self::QueryRelay { body }
             | Self::ConsumeDirectly { record: body, .. } => body.len(),
             Self::ResetOffsets { offsets, .. } => offsets.offset_table.len() * OFFSET_ENTRY_BYTES,
             Self::Rebalance { .. } | Self::UnsubscribeLite { .. } | Self::Positions(_) | Self::RunningInfo { .. } => 0,

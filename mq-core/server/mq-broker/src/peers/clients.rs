@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use mq_auth::Principal;
 use mq_protocol::ByteString;
-use mq_protocol::body::{ConsumeType, HeartbeatData, Subscription};
+use mq_protocol::body::{ConnectedRelay, ConsumeType, HeartbeatData, Subscription};
 use mq_protocol::command::Language;
 use mq_protocol::topic::{self, TopicOrGroupNameError};
 use parking_lot::Mutex;
@@ -318,6 +318,10 @@ impl Clients {
 
     pub(crate) fn all_producers(&self) -> BTreeMap<String, Vec<RegisteredClient>> {
         self.0.lock().producers.all()
+    }
+
+    pub(crate) fn relays(&self) -> Vec<(ConnectedRelay, Connection)> {
+        self.0.lock().producers.relays()
     }
 
     /// Returns all consumers by group, with the way they consume.

@@ -98,6 +98,10 @@ fn find(code: i32) -> Option<RequestTableRow> {
         RESET_MASTER_FLUSH_OFFSET | POP_ROLLBACK | TRIGGER_LITE_DISPATCH => single(NoOp, admin::no_op),
         TXN_LIST => single(DescribeTransactions, describe::transactions),
         TXN_SHOW => single(ShowTransaction, describe::transaction),
+        LIST_RELAYS => single(List, describe::relays),
+        // Get on the cluster suffices too.
+        QUERY_RELAY => single(DescribeGroup, describe::query_relay),
+        FORGET_OUTBOX => single(ForgetOutbox, admin::forget_outbox),
         IS_POPPED => single(DescribePop, describe::is_popped),
         GET_ALL_TOPIC_CONFIG => single(List, describe::topics),
         GET_ALL_SUBSCRIPTIONGROUP_CONFIG => single(List, describe::groups),

@@ -165,6 +165,7 @@ fn register(
     let known_before = peers.clients.knows_subscriptions(from.id(), &data);
     let heartbeat = Heartbeat { connection: from, language, version, grpc_version, data: &data, now: clock.uptime() };
     let changed = peers.clients.heartbeat(&heartbeat)?;
+    metadata.outboxes.note_heartbeat(&data.producer_data_set, now);
     if from.is_closed() {
         // The connection was closed during the write, and nobody else would remove the client again.
         peers.disconnected(&metadata.groups, from);

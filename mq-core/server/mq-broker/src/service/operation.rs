@@ -123,6 +123,7 @@ operations! {
     CheckTransaction:         Cluster[Update],           LeadingMaster, None,       false,     true;
     ResolveTransactions:      Cluster[Update],           InSyncMaster,  None,       false,     true;
     ResumeHalfMessage:        Topic[Update],             InSyncMaster,  None,       false,     true;
+    ForgetOutbox:             Cluster[Update],           Any,           None,       false,     true;
     ForkTierHistory:          SuperUser,                 LeadingMaster, None,       false,     true;
     // Apache's broker does something that this one never needs.
     NoOp:                     Cluster[Update],           Any,           None,       false,     true;

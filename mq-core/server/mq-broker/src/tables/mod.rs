@@ -1,5 +1,5 @@
 //! The broker's tables: topics, groups, offsets and others. Changes are on disk before they are visible, except
-//! consumer offsets.
+//! consumer offsets and known outboxes.
 
 pub(crate) mod assignment;
 pub(crate) mod audit;
@@ -12,6 +12,7 @@ pub(crate) mod locks;
 pub(crate) mod merge_patch;
 mod named_entry;
 pub(crate) mod offsets;
+pub(crate) mod outboxes;
 mod shared_map;
 pub(crate) mod table_file;
 pub(crate) mod topics;

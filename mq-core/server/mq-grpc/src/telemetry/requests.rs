@@ -46,6 +46,7 @@ pub(super) fn command_for(call: &Call, push: QueuedPushRequest) -> Option<Comman
         BrokerToClientRequest::Rebalance { .. }
         | BrokerToClientRequest::ResetOffsets { .. }
         | BrokerToClientRequest::Reply { .. }
+        | BrokerToClientRequest::QueryRelay { .. }
         | BrokerToClientRequest::Positions(_) => {
             failure(response::REQUEST_CODE_NOT_SUPPORTED, "gRPC clients do not know this request".into())
         }

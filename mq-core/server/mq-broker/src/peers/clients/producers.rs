@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use mq_protocol::body::ProducerData;
+use mq_protocol::body::{ConnectedRelay, ProducerData};
 use tokio::sync::Notify;
 
 use super::memberships::GroupsByConnection;
@@ -56,6 +56,7 @@ struct Producer {
     client: RegisteredClient,
     checkback_topics: Vec<String>,
     checkback_databases: Vec<String>,
+    is_relay: bool,
 }
 
 impl Producer {
@@ -88,8 +89,8 @@ impl Producers {
         }
         self.memberships.join(client.connection.id(), group);
         let members = self.groups.entry(group.to_owned()).or_default();
-        let ProducerData { checkback_topics, checkback_databases, .. } = data.clone();
-        let producer = Producer { client, checkback_topics, checkback_databases };
+        let ProducerData { checkback_topics, checkback_databases, checkback_relay, .. } = data.clone();
+        let producer = Producer { client, checkback_topics, checkback_databases, is_relay: checkback_relay };
         let connection = &producer.client.connection;
         let is_known =
             members.get(&connection.id()).is_some_and(|known| known.checkback_topics == producer.checkback_topics);
@@ -130,6 +131,18 @@ impl Producers {
 
     pub(super) fn all(&self) -> BTreeMap<String, Vec<RegisteredClient>> {
         self.groups.keys().map(|group| (group.clone(), self.members(group))).collect()
+    }
+
+    pub(super) fn relays(&self) -> Vec<(ConnectedRelay, Connection)> {
+        let mut relays = Vec::new();
+        for (group, members) in &self.groups {
+            for Producer { client, checkback_databases, .. } in members.values().filter(|member| member.is_relay) {
+                let databases = checkback_databases.clone();
+                let relay = ConnectedRelay { group: group.clone(), client_id: client.id.clone(), databases };
+                relays.push((relay, client.connection.clone()));
+            }
+        }
+        relays
     }
 
     pub(super) fn id(&self, group: &str, connection: ConnectionId) -> Option<String> {

@@ -150,6 +150,10 @@ pub(super) fn fields_for_consumer(request: &Command) -> ExtFields {
     fields
 }
 
+pub(crate) fn forget_outbox(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.forget_outbox(from, from_json("outbox id", &request.body)?).and_then(json)
+}
+
 pub(super) fn encode_client_response(response: ClientResponse) -> ResponseResult {
     let ClientResponse { error_code, remark, fields, body } = response;
     let head = Response::new(error_code.unwrap_or(response::SUCCESS), remark).head;

@@ -161,3 +161,11 @@ pub(crate) fn timer_metrics(service: &Service, from: &Connection, _: &Command) -
 pub(crate) fn named_stats(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     service.named_stats(from, &request.header()?).and_then(json)
 }
+
+pub(crate) fn relays(service: &Service, from: &Connection, _: &Command) -> HandlerResult {
+    service.relays(from).and_then(json)
+}
+
+pub(crate) fn query_relay(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.query_relay(from, &from_json("relay query", &request.body)?).and_then(json)
+}

@@ -8,6 +8,7 @@ mod due_messages;
 mod inspection;
 mod lite;
 mod progress;
+mod relays;
 mod replica;
 mod reset;
 mod runtime;
