@@ -118,7 +118,7 @@ test-libraries: pages servers $(nextest_tool)/installed ## Tests the libraries f
 			$(slow_tests) --profile languages python django alembic; \
 	done
 
-test-builds: servers ## Checks the doctests, other sets of features, the alerts, the workflows and the packages
+test-builds: servers ## Checks the doctests, other sets of features, the alerts, the workflows, the chart and the packages
 	cargo test --doc
 	cargo clippy --workspace --features $(all_databases) --lib --bins -- -D warnings
 	cargo clippy $(small_tests) -- -D warnings
@@ -129,8 +129,9 @@ test-builds: servers ## Checks the doctests, other sets of features, the alerts,
 	promtool check rules docker/monitoring/alerts.yaml
 	promtool test rules docker/monitoring/alerts_test.yaml
 	target/servers/bin/actionlint -shellcheck target/servers/bin/shellcheck .github/workflows/*.yaml
-	target/servers/bin/shellcheck $(addprefix docker/,build-images build-packages list-dependencies test-packages deb/postinst deb/prerm deb/postrm)
-	$(MAKE) -C docker test-packages
+	target/servers/bin/shellcheck $(addprefix docker/,build-images build-packages chart-test/render list-dependencies test-packages \
+		deb/postinst deb/prerm deb/postrm)
+	$(MAKE) -C docker test-chart test-packages
 
 # Only the simulations of replica groups repay an optimised build.
 proof: ## Runs the Rust tests with all their cases instead of a sample, which takes hours
@@ -214,7 +215,7 @@ benchmark := $(firstword $(ARGS))
 bench: $(if $(filter inbox,$(benchmark)),servers) ## Measures the broker; ARGS chooses another benchmark of performance.md
 	@$(require) cargo cc $(if $(filter expiry languages names txn,$(benchmark)),$(databases))
 	$(if $(filter apache cluster languages names txn,$(benchmark)),$(MAKE) -C $(clients) bench-$(benchmark))
-	$(dist_build) --bin mq --bin mq-lab --bin txn-relay
+	$(dist_build) --bin mq --bin mq-lab
 	BUILT_PROGRAMS=$(CURDIR)/target/dist target/dist/mq-lab bench $(or $(ARGS),apache --ours-only --runs 1 --warmup 1)
 
 bench-shop: ## Measures the whole shop on PostgreSQL

@@ -9,16 +9,9 @@ FROM docker.io/library/rust:1-${DEBIAN} AS compiled-mq
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
-    make -C docker static STATIC_PROGRAMS=mq && install --strip -D --target-directory=/programs target/static/mq && \
+    make -C docker static && install --strip -D --target-directory=/programs target/static/mq && \
     install --directory /empty && install --directory --mode=1777 /skeleton/tmp && \
     install -D --mode=644 /etc/ssl/certs/ca-certificates.crt /skeleton/etc/ssl/certs/ca-certificates.crt
-
-FROM docker.io/library/rust:1-${DEBIAN} AS compiled-relay
-WORKDIR /source
-COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/source/target,sharing=locked \
-    cargo build --profile dist --workspace --features order-service/mysql,order-service/postgres --bin txn-relay && \
-    install --strip -D --target-directory=/programs target/dist/txn-relay
 
 FROM docker.io/library/rust:1-${DEBIAN} AS compiled-shop
 WORKDIR /source
@@ -78,15 +71,6 @@ USER 10001:10001
 WORKDIR /var/lib/checkback
 LABEL org.opencontainers.image.vendor="Checkback" \
       org.opencontainers.image.licenses="Apache-2.0"
-
-FROM base AS txn-relay
-COPY --from=compiled-relay /programs/txn-relay /usr/local/bin/
-ENV CHECKBACK_LISTEN=0.0.0.0:5557
-LABEL org.opencontainers.image.title="txn-relay" \
-      org.opencontainers.image.description="Publishes the rows of services' outbox tables as transactional messages"
-EXPOSE 5557
-HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["txn-relay", "--probe"]
-ENTRYPOINT ["txn-relay"]
 
 FROM base AS order-service
 COPY --from=compiled-shop /programs/order-service /usr/local/bin/

@@ -2,13 +2,12 @@
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
-.PHONY: static images dist crates image-tools test-packages test-kubernetes package-tools
+.PHONY: static images dist crates image-tools test-packages test-chart test-kubernetes package-tools
 
 target := $(abspath ../target)
 require := ../.ci/require
 features := --features order-service/mysql,order-service/postgres
-service_images := txn-relay order-service flash-sale seckill-demo
-STATIC_PROGRAMS := mq txn-relay
+service_images := order-service flash-sale seckill-demo
 
 # With --target, the flags leave out build scripts and macros, which cannot be static.
 # By default, getrandom looks for its function with dlsym. That fails in a static program, which would then need /dev/urandom.
@@ -16,11 +15,11 @@ host = $(shell rustc --print host-tuple)
 static_flags := -C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"
 static_build = RUSTFLAGS='$(RUSTFLAGS) $(static_flags)' cargo build --target $(host)
 
-# The programs without shared libraries, as they are released, in target/static.
+# The program mq without shared libraries, as it is released, in target/static.
 static:
 	$(MAKE) -C .. pages
-	$(static_build) --profile dist --workspace $(features) $(addprefix --bin ,$(STATIC_PROGRAMS))
-	install -D --target-directory=$(target)/static $(addprefix $(target)/$(host)/dist/,$(STATIC_PROGRAMS))
+	$(static_build) --profile dist --workspace $(features) --bin mq
+	install -D --target-directory=$(target)/static $(target)/$(host)/dist/mq
 
 # All images, for podman and without a registry.
 images: static image-tools
@@ -52,14 +51,24 @@ package-tools:
 	@$(require) jq
 	cargo install --locked --debug --root $(target)/tools --version 3.8.0 cargo-deb
 
-# Tests the tarball and the .deb, with unoptimised programs. MQ=/path/to/mq packs that static program and the txn-relay beside it.
+# Tests the tarball and the .deb, with an unoptimised mq. MQ=/path/to/mq packs that static program instead.
 test-packages: $(target)/images/systemd.tar package-tools
 	@$(require) ip sqlite3
-	$(if $(MQ),,$(static_build) --package mq-server --package txn-relay)
+	$(if $(MQ),,$(static_build) --package mq-server)
 	rm -rf $(target)/test-packages
 	./list-dependencies $(target)/test-packages $(features)
 	./build-packages $(if $(MQ),$(dir $(MQ)),$(target)/$(host)/debug) $(target)/test-packages
 	./test-packages $(target)/test-packages $<
+
+# Checks what the Helm chart renders, without a cluster. It needs micromamba.
+test-chart: $(target)/helm/installed
+	PATH=$(target)/helm/bin:$$PATH chart-test/render
+
+$(target)/helm/installed: chart-test/environment.yaml
+	@$(require) micromamba
+	rm -rf $(@D)
+	micromamba create --yes --quiet --prefix $(@D) --override-channels --channel conda-forge $$(grep -o 'kubernetes-helm=.*' $<)
+	touch $@
 
 # Tests the Helm chart in a real Kubernetes. It needs micromamba, and takes MQ=/path/to/mq and ARGS="--keep STEP...".
 test-kubernetes: $(target)/kubernetes/installed $(if $(MQ),,static)

@@ -9,7 +9,6 @@ tier: {endpoint: "http://10.88.0.1:8333", credentialsSecret: s3, encryptionKeySe
 relays:
   - {name: load, createTables: true, maxConnections: 3, databaseSecret: database, user: load}
 relayDefaults:
-  repository: local/txn-relay
   resources: {requests: null}
 nameServer:
   storage: {className: local}

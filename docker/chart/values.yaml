@@ -108,8 +108,6 @@ relays: []
 
 # What all relays share. An entry of `relays` can override each key.
 relayDefaults:
-  # The tag and the pull policy are those of `image`.
-  repository: checkback/txn-relay
   replicas: 2
   resources:
     requests: {cpu: 100m, memory: 64Mi}

@@ -99,7 +99,7 @@ imagePullSecrets: {{ toJson . }}
 {{- define "checkback.container" -}}
 {{- $ := first . -}}
 name: {{ index . 1 }}
-image: {{ printf "%s:%s" ((last .).repository | default $.Values.image.repository) ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
+image: {{ printf "%s:%s" $.Values.image.repository ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
 imagePullPolicy: {{ $.Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:

@@ -36,9 +36,9 @@ spec:
       containers:
         - {{- include "checkback.container" $component | nindent 10 }}
             {{- if .databaseSecret }}
-            - {name: CHECKBACK_DATABASE, valueFrom: {secretKeyRef: {name: {{ quote .databaseSecret }}, key: url}}}
+            - {name: MQ_DATABASE, valueFrom: {secretKeyRef: {name: {{ quote .databaseSecret }}, key: url}}}
             {{- else }}
-            - {name: CHECKBACK_CONFIG, value: /etc/checkback/client/relay.toml}
+            - {name: MQ_RELAY_CONFIG, value: /etc/checkback/client/relay.toml}
             {{- end }}
             {{- if $.Values.security.enabled }}
             - {name: MQ_ACCESS_KEY, value: {{ quote .user }}}
@@ -46,7 +46,7 @@ spec:
             - {name: MQ_CA_FILE, value: /etc/checkback/client/ca.crt}
             {{- end }}
           args:
-            - --nameserver=$(NAMESRV_ADDR)
+            - relay
             - --listen=0.0.0.0:5557
             {{- if .group }}
             - {{ printf "--group=%s" .group | quote }}

@@ -78,7 +78,7 @@ func isReadOnly(err error) bool {
 	return errors.Is(err, errReadOnly) || hasCode(err, "25006", "1290", "1792", "1836")
 }
 
-const migrationAdvice = "apply the migration that `txn-relay schema` prints, or start txn-relay with `--create-tables`"
+const migrationAdvice = "apply the migration that `mq outbox schema` prints, or start `mq relay` with `--create-tables`"
 
 // explainMissingTable adds advice to a missing-table error. Other errors pass through.
 func explainMissingTable(err error) error {

@@ -3,7 +3,7 @@
 // Package checkbackgorm adds GORM, checkbackpgx adds pgx, and checkbacktest reads published messages in tests.
 //
 // A [Publisher] inserts a row into the outbox table in the caller's transaction, on PostgreSQL, MySQL, MariaDB or SQLite.
-// The process txn-relay moves the committed rows to the broker, so it must run on the same database.
+// The relay (mq relay) moves the committed rows to the broker, so it must run on the same database.
 //
 // An [Inbox] records each message in the transaction of its handler, on PostgreSQL, MySQL or MariaDB. A [Consumer] feeds
 // an inbox from a topic.

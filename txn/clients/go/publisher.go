@@ -34,7 +34,7 @@ type pinger interface{ PingContext(context.Context) error }
 // PublisherConfig describes a [Publisher]. Dialect is required.
 type PublisherConfig struct {
 	Dialect Dialect
-	// Group is the --group of the txn-relay that publishes the messages. Both default to "default".
+	// Group is the --group of the relay that publishes the messages. Both default to "default".
 	Group string
 }
 

@@ -1,4 +1,4 @@
-# `example` installs the example with its dependencies into target/contract-node.
+# `example` installs the programs of docs/how-to/node.md with their dependencies into target/contract-node.
 # Node needs no library, so there is nothing to test or to release here.
 
 root := ../../..
@@ -6,7 +6,7 @@ root := ../../..
 .PHONY: example
 example: $(root)/target/contract-node/installed
 
-$(root)/target/contract-node/installed: example.mjs package.json package-lock.json
+$(root)/target/contract-node/installed: consume.mjs publish.mjs package.json package-lock.json
 	@$(root)/.ci/require npm
 	mkdir -p $(@D) && cp $^ $(@D)
 	cd $(@D) && npm ci --ignore-scripts --no-audit --no-fund >/dev/null

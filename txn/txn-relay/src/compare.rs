@@ -1,27 +1,24 @@
-//! `txn-relay compare`: finds the transactions about which a database and the brokers disagree after one of them was
+//! `mq outbox compare`: finds the transactions about which a database and the brokers disagree after one of them was
 //! restored, or after a wrong rollback. Changes neither.
 //!
 //! It compares markers with half messages, because a published message may lack the marker's id or still wait for its delay.
 //! A transaction commits only after its half message is stored, so the markers are read first.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::ops::{ControlFlow, Range};
-use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use clap::Args;
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use mq_admin::{Admin, Master};
-use mq_client::{ClientOptions, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis, property};
+use mq_client::{Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis, property};
 use mq_protocol::body::{TxnSelector, TxnState};
 use mq_protocol::cluster::BrokerState;
 use mq_protocol::topic;
-use txn_sdk::{CommittedMarker, DEFAULT_GROUP, MarkerList, TransactionId};
+use txn_sdk::{CommittedMarker, MarkerList, TransactionId};
 
-use crate::config::{ConfiguredDatabase, DatabaseArguments, NameServerArguments};
+use crate::config::ConfiguredDatabase;
 use crate::database::with_pool;
 
 /// The transactions of one comparison. All of them are in memory, with about 200 bytes each.
@@ -30,31 +27,61 @@ const MAX_TRANSACTIONS: usize = 5_000_000;
 const CLOCK_MARGIN: Duration = Duration::from_secs(600);
 /// The half messages whose outcomes a broker is asked for at the same time.
 const CONCURRENT_LOOKUPS: usize = 16;
-/// The exit status of a complete comparison that found differences. A wrong command line has 2.
-const DIFFERENT: u8 = 3;
 /// [`timer_transactions`] misses a timer without its transaction's id, and no consumer has that message yet.
 const MOVED_TIMER_WARNING: &str = "A delayed message that a drain has moved will still be delivered. If it is listed as \
                                    moved, check only the other messages of its call. It may also be listed as possibly lost, so \
                                    run `mq explain KEY` first, and do not publish a message that it finds";
 
-#[derive(Args)]
-pub(crate) struct CompareArguments {
+/// What [`compare`] compares.
+pub struct ComparisonRequest {
     /// The producer group. Its service may use half messages or the outbox.
-    #[arg(long, env = "CHECKBACK_GROUP", default_value = DEFAULT_GROUP)]
-    group: String,
-    #[command(flatten)]
-    databases: DatabaseArguments,
-    #[command(flatten)]
-    nameserver: NameServerArguments,
-    /// Compare the transactions that began at this time or later, such as 2026-11-21T12:00:00Z.
-    #[arg(long, value_name = "TIME")]
-    since: Timestamp,
-    /// Compare the transactions that began before this time [default: now].
-    #[arg(long, value_name = "TIME")]
-    until: Option<Timestamp>,
-    /// Compare without this removed broker. Messages that it delivered after --since are listed as possibly lost. Can be repeated.
-    #[arg(long, value_name = "NAME")]
-    ignore_removed: Vec<String>,
+    pub group: String,
+    /// All databases of the group.
+    pub databases: Vec<ConfiguredDatabase>,
+    /// The transactions that began at this time or later are compared.
+    pub since: UnixMillis,
+    /// `None`: now.
+    pub until: Option<UnixMillis>,
+    /// The removed brokers that may be left out.
+    pub ignore_removed: Vec<String>,
+}
+
+/// The result of [`compare`].
+pub struct Comparison {
+    pub differences: Vec<Difference>,
+    /// Sentences about what was compared.
+    pub notes: Vec<String>,
+    /// The error says why differences may be missing or wrong.
+    pub reliability: Result<()>,
+}
+
+pub struct Difference {
+    pub kind: DifferenceKind,
+    pub transaction: CommittedMarker,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DifferenceKind {
+    /// The transaction has committed, and its message will never be published.
+    Lost,
+    /// It is lost, unless a removed broker has delivered it.
+    PossiblyLost,
+    /// A drain has moved its delayed message, which proves nothing about the other messages of its set.
+    Moved,
+    /// Its message is published, and no database has the transaction.
+    Phantom,
+}
+
+impl DifferenceKind {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Lost => "lost",
+            Self::PossiblyLost => "possibly lost",
+            Self::Moved => "moved",
+            Self::Phantom => "phantom",
+        }
+    }
 }
 
 /// What the databases have of the transactions in the time span.
@@ -92,21 +119,23 @@ struct UnmarkedHalf {
     offset: QueueOffset,
 }
 
-pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
-    let CompareArguments { group, nameserver, since, until, ignore_removed, databases } = arguments;
-    // Without `--until`, the margin covers the ids from a clock that is ahead.
-    let end = until.map_or_else(|| mq_client::now().plus(CLOCK_MARGIN), |until| UnixMillis(until.as_millisecond()));
-    let born = UnixMillis(since.as_millisecond())..end;
+/// Compares the markers of a producer group with its half messages. `admin` needs a Super user or a node's certificate.
+///
+/// # Errors
+///
+/// Fails if a database or a broker cannot be read, or if the time span is invalid or has more than five million transactions.
+pub async fn compare(admin: &Admin, request: &ComparisonRequest) -> Result<Comparison> {
+    let ComparisonRequest { group, since, until, ignore_removed, databases } = request;
+    // Without an end, the margin covers the ids from a clock that is ahead.
+    let end = until.unwrap_or_else(|| mq_client::now().plus(CLOCK_MARGIN));
+    let born = *since..end;
     ensure!(born.start < end.min(mq_client::now()), "--since must be in the past, and before --until");
 
-    let databases = databases.load_group(group)?;
-    let committed = read_markers(&databases, group, &born).await?;
+    let committed = read_markers(databases, group, &born).await?;
     let markers = &committed.markers;
     let mut horizon = committed.horizon;
-    let admin = Admin::new(ClientOptions::new(nameserver.addresses().as_str()))?;
     let clusters = Box::pin(admin.clusters()).await;
-    clusters
-        .context("nothing was compared, because no name server can be asked: check --nameserver or NAMESRV_ADDR")?;
+    clusters.context("nothing was compared, because no name server can be asked: check --namesrv or NAMESRV_ADDR")?;
     let masters = Box::pin(admin.require_all_masters()).await;
     let masters = masters.context("nothing was compared, because a broker cannot be asked")?;
     let mut removed = Box::pin(admin.cluster_view()).await?.names;
@@ -114,69 +143,65 @@ pub(crate) async fn run(arguments: &CompareArguments) -> Result<ExitCode> {
     let removed: Vec<String> = removed.into_keys().collect();
     let mut found = BrokerTransactions::default();
     for master in &masters {
-        let read = found.read(&admin, master, group, &born, &committed).await;
+        let read = found.read(admin, master, group, &born, &committed).await;
         read.with_context(|| format!("nothing was compared, because {} cannot be read", master.name))?;
     }
     let lost: Vec<_> = markers.iter().filter(|marker| found.is_lost(marker.id)).collect();
     let mut timers = BTreeSet::new();
     let has_removed_brokers = !removed.is_empty() || !ignore_removed.is_empty();
     if has_removed_brokers && !lost.is_empty() {
-        let read = Box::pin(timer_transactions(&admin, markers, born.start)).await;
+        let read = Box::pin(timer_transactions(admin, markers, born.start)).await;
         timers = read.context("nothing was compared, because the delayed messages cannot be read")?;
     }
     let (moved, lost): (Vec<_>, Vec<_>) = lost.into_iter().partition(|marker| timers.contains(&marker.id));
-    let mut phantoms = published(&admin, &found.unmarked).await?;
+    let mut phantoms = published(admin, &found.unmarked).await?;
     if !phantoms.is_empty() {
         // A running service may have committed since the first read.
-        let newer = read_markers(&databases, group, &born).await?;
+        let newer = read_markers(databases, group, &born).await?;
         phantoms.retain(|phantom| !contains(&newer.markers, phantom.id));
         horizon = newer.horizon;
     }
-    admin.client().close();
 
-    // A removed broker may have delivered such a message.
-    let lost_label = if has_removed_brokers { "possibly lost" } else { "lost" };
-    print_rows(lost_label, &lost)?;
-    print_rows("moved", &moved)?;
-    print_rows("phantom", &phantoms)?;
-    ensure_complete(born.start, horizon, &found.expired, &removed)?;
+    let lost_kind = if has_removed_brokers { DifferenceKind::PossiblyLost } else { DifferenceKind::Lost };
+    let mut differences = Vec::new();
+    for (kind, markers) in [(lost_kind, &lost), (DifferenceKind::Moved, &moved), (DifferenceKind::Phantom, &phantoms)] {
+        differences.extend(markers.iter().map(|marker| Difference { kind, transaction: (*marker).clone() }));
+    }
+    if let Err(error) = ensure_complete(born.start, horizon, &found.expired, &removed) {
+        return Ok(Comparison { differences, notes: Vec::new(), reliability: Err(error) });
+    }
+    let mut notes = Vec::new();
     if !ignore_removed.is_empty() {
-        writeln!(
-            std::io::stderr(),
+        notes.push(format!(
             "Removed brokers ({}) were not compared. If they were still in use after --since, their phantoms are \
              missing and messages that they delivered are listed as possibly lost. If in doubt, publish again only what the \
              consumers' tables lack. {MOVED_TIMER_WARNING}.",
             ignore_removed.join(", ")
-        )?;
+        ));
     }
     if found.unknown_outcomes > 0 {
-        let count = found.unknown_outcomes;
-        writeln!(
-            std::io::stderr(),
-            "{count} half messages are archived, so a wrong rollback of theirs is not listed."
-        )?;
+        notes.push(format!(
+            "{} half messages are archived, so a wrong rollback of theirs is not listed.",
+            found.unknown_outcomes
+        ));
     }
     let brokers: Vec<&str> = masters.iter().map(|master| master.name.as_str()).collect();
-    writeln!(
-        std::io::stderr(),
-        "Compared {} committed transactions of {group} with {}: {} {lost_label}, {} phantom.\n\
-         Plain messages have no half message, and were not compared.",
+    notes.push(format!(
+        "Compared {} committed transactions of {group} with {}: {} {}, {} phantom.",
         markers.len(),
         brokers.join(", "),
         lost.len(),
+        lost_kind.name(),
         phantoms.len(),
-    )?;
-    ensure!(
-        found.of_other_databases == 0,
-        "{} half messages name other databases, and were not compared: check --database, or pass --config with all shards",
-        found.of_other_databases
-    );
-    // A moved timer proves nothing about the other messages of its set.
-    Ok(if lost.is_empty() && moved.is_empty() && phantoms.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::from(DIFFERENT)
-    })
+    ));
+    notes.push("Plain messages have no half message, and were not compared.".to_owned());
+    let reliability = match found.of_other_databases {
+        0 => Ok(()),
+        count => Err(anyhow!(
+            "{count} half messages name other databases, and were not compared: check --database, or pass --config with all shards"
+        )),
+    };
+    Ok(Comparison { differences, notes, reliability })
 }
 
 async fn read_markers(
@@ -185,7 +210,7 @@ async fn read_markers(
     born: &Range<UnixMillis>,
 ) -> Result<DatabaseTransactions> {
     let mut all = DatabaseTransactions { markers: Vec::new(), horizon: UnixMillis(0), database_ids: BTreeSet::new() };
-    for ConfiguredDatabase { hosts, options } in databases {
+    for ConfiguredDatabase { hosts, options, .. } in databases {
         let name = &options.name;
         let limit = MAX_TRANSACTIONS - all.markers.len();
         hosts.find_primary().await.with_context(|| name.clone())?;
@@ -391,16 +416,6 @@ async fn has_message(admin: &Admin, master: &Master, offset: QueueOffset, real_t
     Ok(false)
 }
 
-fn print_rows(difference: &str, markers: &[&CommittedMarker]) -> Result<()> {
-    let mut stdout = std::io::stdout().lock();
-    for CommittedMarker { id, topic, keys } in markers {
-        // A client chooses the keys, and must not be able to add a row.
-        let keys = keys.replace(char::is_control, " ");
-        writeln!(stdout, "{difference}\t{}\t{id}\t{topic}\t{keys}", format_time(id.born()))?;
-    }
-    Ok(())
-}
-
 /// Fails if either side may have deleted something of the time span.
 fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String], removed: &[String]) -> Result<()> {
     if since < horizon {
@@ -428,6 +443,6 @@ fn ensure_complete(since: UnixMillis, horizon: UnixMillis, expired: &[String], r
     Ok(())
 }
 
-pub(crate) fn format_time(time: UnixMillis) -> String {
+fn format_time(time: UnixMillis) -> String {
     Timestamp::from_millisecond(time.0).map_or_else(|_| time.0.to_string(), |time| format!("{time:.3}"))
 }

@@ -1,72 +1,71 @@
-//! Reads the databases of a relay from its file, or one database from its flags, and finds its name servers.
+//! The databases of a relay: one URL, or the entries of a file.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use clap::Args;
 use serde::Deserialize;
-use txn_sdk::{DEFAULT_GROUP, RelayDatabase, RelayDatabaseOptions};
+use txn_sdk::{DEFAULT_GROUP, OutboxTable, RelayDatabase, RelayDatabaseOptions, RelayOptions, TxnRelay};
 
-use crate::database::{HostPool, with_pool};
+use crate::database::{HostPool, location, with_pool};
 
-#[derive(Args)]
-pub(crate) struct NameServerArguments {
-    /// The name servers, as host:port;host:port [default: NAMESRV_ADDR, or else 127.0.0.1:9876].
-    #[arg(long, alias = "namesrv", env = "CHECKBACK_NAMESERVER", value_name = "ADDRESSES")]
-    nameserver: Option<String>,
-}
-
-impl NameServerArguments {
-    pub(crate) fn addresses(&self) -> String {
-        let shared = std::env::var("NAMESRV_ADDR").ok().filter(|addresses| !addresses.is_empty());
-        self.nameserver.clone().or(shared).unwrap_or_else(|| "127.0.0.1:9876".to_owned())
-    }
-}
-
-#[derive(Args)]
-pub(crate) struct DatabaseArguments {
-    /// The URL of the services' database, with the scheme postgres, mysql, sqlite or jdbc. It may have several hosts, separated by
-    /// commas. Pass a password in the variable, because other users can read a command line.
-    #[arg(long, env = "CHECKBACK_DATABASE", hide_env_values = true, value_name = "URL")]
-    database: Option<String>,
-    /// The schema with the checkback_* tables, if it is not the default of the URL.
-    #[arg(long, env = "CHECKBACK_SCHEMA")]
-    schema: Option<String>,
-    /// A TOML file that lists several databases with their groups, instead of --database.
-    #[arg(long, env = "CHECKBACK_CONFIG", value_name = "FILE", conflicts_with_all = ["database", "schema"])]
-    config: Option<PathBuf>,
-}
-
-impl DatabaseArguments {
-    /// `flags` has the options for `--database`. Only its `create_tables` applies to the databases of a file.
-    pub(crate) fn load(&self, flags: RelayDatabaseOptions) -> Result<Vec<ConfiguredDatabase>> {
-        if let Some(path) = &self.config {
-            return read(path, flags.create_tables).with_context(|| format!("cannot use {}", path.display()));
-        }
-        let url = self.database.as_deref().context("there is no database: pass --database or --config")?;
-        let options = RelayDatabaseOptions { name: "default".to_owned(), ..flags };
-        Ok(vec![ConfiguredDatabase { hosts: HostPool::new(url, self.schema.as_deref())?, options }])
-    }
-
-    /// Leaves out the databases of a file that lack the producer group.
-    pub(crate) fn load_group(&self, group: &str) -> Result<Vec<ConfiguredDatabase>> {
-        let mut databases = self.load(RelayDatabaseOptions { groups: vec![group.to_owned()], ..Default::default() })?;
-        databases.retain(|database| database.options.groups.iter().any(|name| name == group));
-        ensure!(!databases.is_empty(), "no database of the file has the producer group {group}: check --group");
-        Ok(databases)
-    }
-}
-
-pub(crate) struct ConfiguredDatabase {
+/// A database that is not connected yet.
+pub struct ConfiguredDatabase {
     pub(crate) hosts: HostPool,
-    pub(crate) options: RelayDatabaseOptions,
+    pub options: RelayDatabaseOptions,
+    /// What `mq explain` shows instead of the name.
+    location: Option<String>,
 }
 
 impl ConfiguredDatabase {
-    pub(crate) fn into_relay_database(self) -> Result<RelayDatabase> {
-        let database = with_pool!(&self.hosts.pool, pool => RelayDatabase::new(pool, self.options))?;
+    /// Takes a URL with the scheme `postgres`, `mysql`, `sqlite` or `jdbc`, and the schema of the tables if it is not the URL's
+    /// default. Call it inside a runtime of tokio.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL is malformed, has a security option that the driver would ignore, or needs a driver that is not compiled.
+    /// No error quotes the URL.
+    pub fn new(url: &str, schema: Option<&str>, options: RelayDatabaseOptions) -> Result<Self> {
+        Ok(Self { hosts: HostPool::new(url, schema)?, options, location: location(url) })
+    }
+
+    /// Returns the outbox on the primary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL has several hosts, and none of them is a primary.
+    pub async fn outbox(&self) -> Result<OutboxTable> {
+        self.hosts.find_primary().await.with_context(|| self.options.name.clone())?;
+        Ok(with_pool!(&self.hosts.pool, pool => OutboxTable::new(pool))?)
+    }
+
+    /// Runs [`txn_sdk::assign_new_identity`] on the primary, and returns the new id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no primary can be reached, or if it lacks the tables.
+    pub async fn assign_new_identity(&self) -> Result<String> {
+        self.hosts.find_primary().await?;
+        let assigned = with_pool!(&self.hosts.pool, pool => Box::pin(txn_sdk::assign_new_identity(pool)).await);
+        assigned.context("the id in the table checkback_database cannot be changed")
+    }
+
+    fn into_relay_database(self) -> Result<RelayDatabase> {
+        let mut database = with_pool!(&self.hosts.pool, pool => RelayDatabase::new(pool, self.options))?;
+        if let Some(location) = self.location {
+            database = database.reported_as(location);
+        }
         Ok(database.on_outage(move || (self.hosts.switch_host)()))
     }
+}
+
+/// Starts a relay that moves to a database's next host during an outage.
+///
+/// # Errors
+///
+/// Fails as [`TxnRelay::start_all`] does.
+pub fn start_relay(options: RelayOptions, databases: Vec<ConfiguredDatabase>) -> Result<TxnRelay> {
+    let databases = databases.into_iter().map(ConfiguredDatabase::into_relay_database).collect::<Result<_>>()?;
+    Ok(TxnRelay::start_all(options, databases)?)
 }
 
 #[derive(Deserialize)]
@@ -87,30 +86,38 @@ struct DatabaseSection {
 }
 
 impl DatabaseSection {
-    fn hosts(&self) -> Result<HostPool> {
-        let url = match (&self.url, &self.url_env) {
+    fn url(&self) -> Result<String> {
+        Ok(match (&self.url, &self.url_env) {
             (Some(url), None) => url.clone(),
             (None, Some(variable)) => {
                 std::env::var(variable).ok().context("the variable that url_env names is not set")?
             }
             _ => bail!("give it either url or url_env"),
-        };
-        HostPool::new(&url, self.schema.as_deref())
+        })
     }
 }
 
-fn read(path: &Path, create_tables: bool) -> Result<Vec<ConfiguredDatabase>> {
+/// Reads the TOML file that `docs/how-to/relay.md` describes. `create_tables` applies to all its databases.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read, has an unknown key or a repeated name, or has a URL that [`ConfiguredDatabase::new`] rejects.
+pub fn read_config(path: &Path, create_tables: bool) -> Result<Vec<ConfiguredDatabase>> {
     let text = std::fs::read_to_string(path)?;
     let file: ConfigFile = toml::from_str(&text).map_err(|error| describe(&error, &text))?;
     let mut databases: Vec<ConfiguredDatabase> = Vec::new();
     for (index, section) in file.database.into_iter().enumerate() {
         let name = section.name.clone().unwrap_or_else(|| format!("database-{}", index + 1));
         ensure!(databases.iter().all(|other| other.options.name != name), "two databases have the name {name}");
-        let hosts = section.hosts().with_context(|| name.clone())?;
-        let DatabaseSection { groups, consumer_groups, .. } = section;
+        let url = section.url().with_context(|| name.clone())?;
+        let DatabaseSection { name: given_name, schema, groups, consumer_groups, .. } = section;
         let groups = if groups.is_empty() { vec![DEFAULT_GROUP.to_owned()] } else { groups };
-        let options = RelayDatabaseOptions { name, groups, consumer_groups, create_tables };
-        databases.push(ConfiguredDatabase { hosts, options });
+        let options = RelayDatabaseOptions { name: name.clone(), groups, consumer_groups, create_tables };
+        let mut database = ConfiguredDatabase::new(&url, schema.as_deref(), options).context(name)?;
+        if given_name.is_some() {
+            database.location = None;
+        }
+        databases.push(database);
     }
     Ok(databases)
 }

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use clap::ValueEnum;
 use sqlx::pool::PoolOptions;
-use sqlx::{ConnectOptions, Connection, Executor, MySqlPool, PgPool, Pool, SqlitePool};
+use sqlx::{ConnectOptions, Connection, Executor, Pool, SqlitePool};
 use url::Url;
 
 /// sqlx tries a refused connection again for this long, and reports nothing meanwhile.
@@ -24,18 +23,19 @@ const POSTGRES_OPTIONS: [&str; 18] = [
     "ssl-root-cert", "sslcert", "sslkey", "sslmode", "sslrootcert", "statement-cache-capacity", "user",
 ];
 
-#[derive(Clone, Copy, ValueEnum)]
-pub(crate) enum Engine {
+#[derive(Clone, Copy)]
+enum Engine {
     Postgres,
-    #[value(name = "mysql")]
     MySql,
     Sqlite,
 }
 
 #[derive(Clone)]
 pub(crate) enum AnyPool {
-    Postgres(PgPool),
-    MySql(MySqlPool),
+    #[cfg(feature = "postgres")]
+    Postgres(sqlx::PgPool),
+    #[cfg(feature = "mysql")]
+    MySql(sqlx::MySqlPool),
     Sqlite(SqlitePool),
 }
 
@@ -43,7 +43,9 @@ pub(crate) enum AnyPool {
 macro_rules! with_pool {
     ($any:expr, $pool:ident => $body:expr) => {
         match $any {
+            #[cfg(feature = "postgres")]
             $crate::database::AnyPool::Postgres($pool) => $body,
+            #[cfg(feature = "mysql")]
             $crate::database::AnyPool::MySql($pool) => $body,
             $crate::database::AnyPool::Sqlite($pool) => $body,
         }
@@ -78,10 +80,15 @@ impl HostPool {
                 mysql_url(url, is_jdbc, schema)?
             });
         }
-        if let Engine::Postgres = engine {
-            host_pool(&urls, AnyPool::Postgres)
-        } else {
-            host_pool(&urls, AnyPool::MySql)
+        match engine {
+            #[cfg(feature = "postgres")]
+            Engine::Postgres => host_pool(&urls, AnyPool::Postgres),
+            #[cfg(feature = "mysql")]
+            Engine::MySql => host_pool(&urls, AnyPool::MySql),
+            _ => bail!(
+                "this `mq` was built for the demo, and relays only SQLite: `make mq` builds target/release/mq with the drivers of \
+                 PostgreSQL and MySQL"
+            ),
         }
     }
 
@@ -104,9 +111,11 @@ impl HostPool {
 
     async fn is_writable(&self) -> sqlx::Result<bool> {
         let sql = match self.pool {
+            #[cfg(feature = "postgres")]
             AnyPool::Postgres(_) => "SELECT 1 WHERE NOT pg_is_in_recovery()",
+            #[cfg(feature = "mysql")]
             AnyPool::MySql(_) => "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF')",
-            AnyPool::Sqlite(_) => return Ok(true),
+            AnyPool::Sqlite(_) => "SELECT 1",
         };
         with_pool!(&self.pool, pool => {
             let mut connection = Box::pin(pool.acquire()).await?.detach();
@@ -114,6 +123,18 @@ impl HostPool {
             connection.close().await.map(|()| is_writable)
         })
     }
+}
+
+/// Returns the hosts and the path of a URL, without its login and its options. `None`: they might have a part of the password.
+pub(crate) fn location(url: &str) -> Option<String> {
+    let (_, rest) = url.trim_start_matches("jdbc:").split_once(':')?;
+    let rest = rest.trim_start_matches("//");
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    if path.contains('@') {
+        return None;
+    }
+    let hosts = authority.rsplit('@').next()?;
+    Some(format!("{hosts}{}", path.split(['?', '#', ';']).next()?))
 }
 
 /// Returns one URL for each host of `scheme://user@host:port,host:port/database`, the form that libpq and JDBC drivers take.
@@ -282,4 +303,21 @@ fn host_pool<DB: sqlx::Database>(urls: &[String], wrap: fn(Pool<DB>) -> AnyPool)
         switched.set_connect_options(hosts[next % hosts.len()].clone());
     };
     Ok(HostPool { pool: wrap(pool), host_count: urls.len(), switch_host: Arc::new(switch_host) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn location_has_no_password() {
+        for (url, expected) in [
+            ("postgres://shop:secret@db1:5432,db2/shop?password=secret", Some("db1:5432,db2/shop")),
+            ("jdbc:mysql://db0/orders?password=secret", Some("db0/orders")),
+            ("sqlite://shop.db?mode=rwc", Some("shop.db")),
+            ("postgres://shop:12/secret@db1/shop", None),
+        ] {
+            assert_eq!(location(url).as_deref(), expected, "{url}");
+        }
+    }
 }

@@ -16,12 +16,23 @@ use txn_sdk::{OutboxBacklog, TxnRelay};
 /// A quarter of them may come from one address.
 const MAX_CONNECTIONS: usize = 32;
 
-pub(crate) async fn serve(listener: Listener, relay: Arc<TxnRelay>, registry: Registry, shutdown: CancellationToken) {
+/// Returns a future that serves `/livez`, `/readyz` and `/metrics` until `shutdown`.
+///
+/// # Errors
+///
+/// Fails if the relay's counters cannot be registered.
+pub fn serve_http(
+    listener: Listener,
+    relay: Arc<TxnRelay>,
+    shutdown: CancellationToken,
+) -> anyhow::Result<impl Future<Output = ()>> {
+    let registry = Registry::new();
+    relay.register_metrics(&registry)?;
     let router: Router = Router::new()
         .route("/livez", get(live))
         .route("/readyz", get(ready).with_state(relay.clone()))
         .route("/metrics", get(metrics).with_state((relay, registry)));
-    HttpServer::single_request("relay", MAX_CONNECTIONS).serve(listener, move || router.clone(), shutdown).await;
+    Ok(HttpServer::single_request("relay", MAX_CONNECTIONS).serve(listener, move || router.clone(), shutdown))
 }
 
 async fn live() -> &'static str {

@@ -235,7 +235,7 @@ impl Admin {
         self.read(broker, Command::request(request::IS_POPPED).with_body(mq_protocol::body::to_json(message))).await
     }
 
-    /// Returns the messages that orderly pops deliver again and again. Brokers know neither their keys nor their errors.
+    /// Returns the messages that orderly pops deliver again and again. Brokers do not know their keys.
     pub async fn stuck_pops(&self, group: &str) -> Result<Vec<StuckKey>, ClientError> {
         let queues = self.progress(group, None).await?.queues;
         let mut stuck = Vec::new();
@@ -246,14 +246,15 @@ impl Admin {
                 }
                 let MessageQueue { topic, queue_id, .. } = row.queue.clone();
                 let next = PoppedMessageQuery { group: group.to_owned(), topic, queue_id, offset: row.committed.0 };
-                let Some(redeliveries) = self.popped(&master, &next).await?.redeliveries else { continue };
+                let popped = self.popped(&master, &next).await?;
+                let Some(redeliveries) = popped.redeliveries else { continue };
                 stuck.push(StuckKey {
                     key: String::new(),
                     queue: row.queue.clone(),
                     offset: row.committed,
                     attempts: redeliveries.count,
                     since: redeliveries.since,
-                    error: "see the logs of the consumers".to_owned(),
+                    error: popped.error.unwrap_or_else(|| "see the logs of the consumers".to_owned()),
                 });
             }
         }

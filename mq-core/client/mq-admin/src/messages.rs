@@ -14,7 +14,7 @@ use mq_protocol::topic::is_retry;
 use crate::{Admin, Master};
 
 /// How many messages of each broker a search by key returns.
-const MAX_RESULTS: usize = 32;
+pub(crate) const MAX_RESULTS: usize = 32;
 /// Limit of messages in one response of a broker.
 const PAGE_SIZE: usize = 64;
 

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use mq_admin::shell::{self, quoted};
+
 pub(crate) struct CommandLineFactory {
     pub(crate) name_servers: String,
 }
@@ -36,9 +38,7 @@ impl CommandLine<'_> {
     }
 
     pub(crate) fn option(mut self, name: &str, value: impl Display) -> Self {
-        let value = value.to_string();
-        let separator = if value.starts_with('-') { '=' } else { ' ' };
-        self.options += &format!(" --{name}{separator}{}", quoted(&value));
+        self.options += &format!(" {}", shell::option(name, &value.to_string()));
         self
     }
 
@@ -64,21 +64,6 @@ impl CommandLine<'_> {
     }
 }
 
-/// Quotes a word for a POSIX shell. Keys and names come from clients, and an operator pastes the line into a terminal.
-///
-/// A terminal acts on a pasted control character before the shell sees the quotes, so `printf` writes it. A line feed
-/// is safe within quotes.
-fn quoted(word: &str) -> String {
-    let is_control = |character: char| character.is_ascii_control() && character != '\n';
-    let mut controls = word.matches(is_control);
-    let mut line = String::new();
-    for text in word.split(is_control) {
-        line.push_str(&shlex::try_quote(text).expect("only NUL cannot be quoted, and it is a control character"));
-        line.extend(controls.next().map(|control| format!(r#""$(printf '\{:03o}')""#, control.as_bytes()[0])));
-    }
-    line
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -94,14 +79,5 @@ mod tests {
             lines.admin("group progress").argument("-g").option("topic", "-t").end(),
             "mq admin group progress --topic=-t -n 'a:1;b:2' -- -g"
         );
-    }
-
-    #[test]
-    fn a_control_character_reaches_the_program_but_not_the_terminal() {
-        let word = "a\tb'\u{1b}\n款\u{7f}";
-        let line = format!("printf %s {}", quoted(word));
-        assert!(!line.contains(['\t', '\u{1b}', '\u{7f}']), "{line:?}");
-        let output = std::process::Command::new("sh").args(["-c", &line]).output().unwrap();
-        assert_eq!(output.stdout, word.as_bytes());
     }
 }

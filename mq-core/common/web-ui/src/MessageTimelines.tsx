@@ -8,6 +8,7 @@ import "./timeline.css";
 
 const STAGES = {
   cause: ["muted", ["Request", "请求"]],
+  outbox: ["accent", ["Outbox", "发件箱"]],
   half: ["accent", ["Half message", "半消息"]],
   commit: ["good", ["Commit", "提交"]],
   check: ["warn", ["Checkback", "回查"]],
@@ -62,14 +63,12 @@ export function MessageTimelines<R extends Remedy>(props: Props<R>) {
   );
 }
 
-/** Says how many steps are missing, once that is known. */
-export function Verdict({ missing }: { missing?: number }) {
+/** Says how many steps are missing, once that is known. It is green only if the search was not partial. */
+export function Verdict({ missing, isPartial }: { missing?: number; isPartial?: boolean }) {
   const t = useText();
-  const verdict = missing ? (
-    <Pill tone="bad">{t(`Missing steps: ${missing}`, `缺失 ${missing} 步`)}</Pill>
-  ) : (
-    <Pill tone="good">{t("No missing step found", "未发现缺失的步骤")}</Pill>
-  );
+  let verdict = <Pill tone="good">{t("No missing step found", "未发现缺失的步骤")}</Pill>;
+  if (isPartial) verdict = <Pill tone="muted">{t("None missing in what was searched", "已查找范围内无缺失")}</Pill>;
+  if (missing) verdict = <Pill tone="bad">{t(`Missing steps: ${missing}`, `缺失 ${missing} 步`)}</Pill>;
   return <span role="status">{missing !== undefined && verdict}</span>;
 }
 

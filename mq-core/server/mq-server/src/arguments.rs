@@ -10,7 +10,7 @@ use mq_broker::Host;
 use mq_namesrv::ControllerConfig;
 use mq_process::log::LogOptions;
 
-use crate::admin::{AclCommand, AdminOptions, ExplainOptions, TierCommand, UserCommand};
+use crate::admin::{AclCommand, AdminOptions, ExplainOptions, OutboxCommand, TierCommand, UserCommand};
 use crate::bench::BenchOptions;
 use crate::cert::CertCommand;
 use crate::cluster::ClusterDirectoryCommand;
@@ -20,6 +20,7 @@ use crate::doctor::DoctorOptions;
 use crate::environment;
 use crate::nodes::MAX_BROKERS;
 use crate::probe::ProbeOptions;
+use crate::relay::RelayArguments;
 use crate::security::{HELP_HEADING, ServerSecurityFlags};
 use crate::store::StoreCommand;
 
@@ -32,6 +33,9 @@ pub(crate) const NAMESRV_PORT: u16 = 9876;
 pub struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// Print the result as JSON. Progress and remarks go to stderr.
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
     /// End at once when stdin closes. `mq up --nodes` starts its children with this flag.
     #[arg(long, hide = true)]
     pub(crate) end_with_parent: bool,
@@ -72,8 +76,13 @@ pub(crate) enum Command {
     Namesrv(NamesrvOptions),
     /// Starts a broker.
     Broker(BrokerOptions),
-    /// Starts a name server and a broker in one process, or replica groups with --nodes 3 or --brokers 2.
+    /// Starts a name server, a broker and the console, with --database also a relay. --nodes 3 or --brokers 2 starts replica groups.
     Up(UpOptions),
+    /// Starts a relay, which publishes the rows that services insert into checkback_outbox, and deletes old marker and inbox rows.
+    Relay(RelayArguments),
+    /// Works on a service's database: lists, retries and discards the rows of its outbox, and prints the SQL of its tables.
+    #[command(subcommand)]
+    Outbox(OutboxCommand),
     /// Shows and changes the state of running brokers: topics, groups, offsets, messages, transactions, settings.
     Admin(AdminOptions),
     /// Manages the users of a store or a cluster: their secret keys, status and quotas.
@@ -162,6 +171,10 @@ pub(crate) struct UpOptions {
     /// Start this many brokers as one cluster: broker-a, broker-b and so on. Each is a replica group of --nodes child processes.
     #[arg(long, default_value_t = 1, value_parser = RangedU64ValueParser::<usize>::new().range(1..=MAX_BROKERS as u64))]
     pub(crate) brokers: usize,
+    /// Also run a relay for the database at this URL, such as postgres://shop@localhost/shop or sqlite://shop.db, and create the
+    /// checkback_* tables there. In production, run `mq relay` instead.
+    #[arg(long, value_name = "URL")]
+    pub(crate) database: Option<String>,
     #[command(flatten)]
     pub(crate) console: UpConsoleOptions,
     #[command(flatten)]

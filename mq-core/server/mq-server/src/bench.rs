@@ -4,9 +4,8 @@ use anyhow::Result;
 use clap::Args;
 use mq_bench::options::Scenario;
 
-use crate::banner::print_line;
+use crate::admin::OutputTable;
 use crate::credentials::ClientSecurityFlags;
-use crate::output::OutputFormat;
 
 #[derive(Debug, Args)]
 pub(crate) struct BenchOptions {
@@ -18,14 +17,12 @@ pub(crate) struct BenchOptions {
     /// Where gRPC is served, such as Apache's proxy; implies --grpc [default: at the broker's address].
     #[arg(long, value_name = "ADDRESS", global = true)]
     grpc_addr: Option<String>,
-    #[arg(long, value_enum, default_value_t = OutputFormat::Table, global = true)]
-    output: OutputFormat,
     #[command(flatten)]
     security: ClientSecurityFlags,
 }
 
-/// Prints the report. Fails afterwards if the server rejected requests.
-pub(crate) fn run(options: &BenchOptions) -> Result<()> {
+/// Returns the report. The command fails if the server rejected requests.
+pub(crate) fn run(options: &BenchOptions) -> Result<OutputTable> {
     let mut scenario = options.scenario.clone();
     let target = scenario.target_mut();
     let address = options.grpc_addr.as_ref().or(target.namesrv.as_ref()).unwrap_or(&target.addr);
@@ -39,9 +36,5 @@ pub(crate) fn run(options: &BenchOptions) -> Result<()> {
             scenario.run().await
         }
     })?;
-    match options.output {
-        OutputFormat::Table => print_line(&report),
-        OutputFormat::Json => print_line(serde_json::to_string(&report)?),
-    }
-    report.check()
+    Ok(OutputTable::report(report.to_string(), serde_json::to_value(&report)?).with_outcome(report.check()))
 }

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use mq_broker::Host;
 use mq_net::{CertificateAuthority, CertificateInfo, DEFAULT_NODE_NAME};
+use serde_json::json;
 
-use crate::admin::parse_duration;
-use crate::banner::print_line;
+use crate::admin::{OutputTable, parse_duration};
 
 const CA_NAME: &str = "ca";
 const KEY_SUFFIX: &str = "-key";
@@ -46,7 +46,7 @@ enum CertSubcommand {
     },
 }
 
-pub(crate) fn run(command: &CertCommand) -> Result<()> {
+pub(crate) fn run(command: &CertCommand) -> Result<OutputTable> {
     match &command.command {
         CertSubcommand::Ca { lifetime } => create_authority(&command.dir, *lifetime),
         CertSubcommand::Node { name, hosts, lifetime, tls_node_name } => {
@@ -60,7 +60,7 @@ fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
     (directory.join(format!("{name}.pem")), directory.join(format!("{name}{KEY_SUFFIX}.pem")))
 }
 
-fn create_authority(directory: &Path, lifetime: Duration) -> Result<()> {
+fn create_authority(directory: &Path, lifetime: Duration) -> Result<OutputTable> {
     let (certificate, key) = paths(directory, CA_NAME);
     for path in [&key, &certificate] {
         ensure!(
@@ -70,19 +70,17 @@ fn create_authority(directory: &Path, lifetime: Duration) -> Result<()> {
         );
     }
     CertificateAuthority::generate(lifetime)?.pem().write(&certificate, &key)?;
-    let expiry = date(CertificateInfo::read(&certificate)?.expires_at);
-    print_line(format_args!(
-        "CA           {}, valid until {expiry}; give it to every node and client",
-        certificate.display()
-    ));
-    print_line(format_args!(
-        "key          {}; only `mq cert node` needs it, so keep it off the servers",
-        key.display()
-    ));
-    Ok(())
+    let expires_at = CertificateInfo::read(&certificate)?.expires_at;
+    let [certificate, key] = [certificate, key].map(|path| path.display().to_string());
+    let text = format!(
+        "CA           {certificate}, valid until {}; give it to every node and client\n\
+         key          {key}; only `mq cert node` needs it, so keep it off the servers",
+        date(expires_at)
+    );
+    Ok(OutputTable::report(text, json!({"certificate": certificate, "key": key, "expiresAt": rfc3339(expires_at)})))
 }
 
-fn issue(directory: &Path, name: &str, hosts: &[Host], node_name: &str, lifetime: Duration) -> Result<()> {
+fn issue(directory: &Path, name: &str, hosts: &[Host], node_name: &str, lifetime: Duration) -> Result<OutputTable> {
     ensure!(
         is_valid_name(name),
         "{name:?} cannot name a node's files: use letters, digits and . _ -, but neither {CA_NAME} nor the ending {KEY_SUFFIX}"
@@ -104,22 +102,29 @@ fn issue(directory: &Path, name: &str, hosts: &[Host], node_name: &str, lifetime
     let names: Vec<&str> = names.iter().map(String::as_str).filter(|name| *name != node_name).collect();
     let remaining = CertificateInfo::read(&ca)?.expires_at.duration_since(SystemTime::now()).unwrap_or_default();
     authority.issue_node(&names, node_name, lifetime.min(remaining))?.write(&certificate, &key)?;
-    let expiry = date(CertificateInfo::read(&certificate)?.expires_at);
+    let expires_at = CertificateInfo::read(&certificate)?.expires_at;
     let action = if is_renewal { "renewed" } else { "issued" };
-    let names = if names.is_empty() {
+    let host_list = if names.is_empty() {
         "none, so it serves a tool but no server that clients verify".into()
     } else {
         names.join(" ")
     };
-    print_line(format_args!("{action:12} {}, valid until {expiry}", certificate.display()));
-    print_line(format_args!("hosts        {names}"));
-    print_line(format_args!(
-        "flags        --tls-ca {} --tls-cert {} --tls-key {}",
-        ca.display(),
-        certificate.display(),
-        key.display()
-    ));
-    Ok(())
+    let [ca, certificate, key] = [ca, certificate, key].map(|path| path.display().to_string());
+    let text = format!(
+        "{action:12} {certificate}, valid until {}\n\
+         hosts        {host_list}\n\
+         flags        --tls-ca {ca} --tls-cert {certificate} --tls-key {key}",
+        date(expires_at)
+    );
+    let document = json!({
+        "ca": ca,
+        "certificate": certificate,
+        "key": key,
+        "hosts": names,
+        "renewed": is_renewal,
+        "expiresAt": rfc3339(expires_at),
+    });
+    Ok(OutputTable::report(text, document))
 }
 
 /// No name may lead to a file of the CA or to another node's key, also on a file system that ignores case.
@@ -127,6 +132,10 @@ fn is_valid_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     is_plain && !name.is_empty() && name != CA_NAME && !name.ends_with(KEY_SUFFIX)
+}
+
+fn rfc3339(time: SystemTime) -> String {
+    jiff::Timestamp::try_from(time).unwrap_or(jiff::Timestamp::MAX).to_string()
 }
 
 /// Formats the day in UTC.

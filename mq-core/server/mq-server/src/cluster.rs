@@ -2,9 +2,10 @@
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
+use serde_json::json;
 
+use crate::admin::OutputTable;
 use crate::arguments::BrokerConfigOptions;
-use crate::banner::print_line;
 use crate::settings;
 
 #[derive(Debug, Args)]
@@ -22,7 +23,7 @@ enum ClusterDirectorySubcommand {
     Release(BrokerConfigOptions),
 }
 
-pub(crate) fn run(command: &ClusterDirectoryCommand) -> Result<()> {
+pub(crate) fn run(command: &ClusterDirectoryCommand) -> Result<OutputTable> {
     let (ClusterDirectorySubcommand::Init(store) | ClusterDirectorySubcommand::Release(store)) = &command.command;
     let config = settings::load(store)?;
     let (directory, group) = (config.store_root.display(), &config.broker_name);
@@ -30,21 +31,21 @@ pub(crate) fn run(command: &ClusterDirectoryCommand) -> Result<()> {
         ClusterDirectorySubcommand::Init(_) => {
             let (last, end) =
                 mq_broker::bootstrap_group(&config).with_context(|| format!("{directory} cannot bootstrap a group"))?;
-            print_line(format_args!(
-                "{directory} bootstraps the group {group}; its log ends at {end}, in epoch {}",
+            let text = format!(
+                "{directory} bootstraps the group {group}; its log ends at {end}, in epoch {}\n\
+                 start it with enableControllerMode=true, and start the other replicas in the same way on empty directories",
                 last.epoch
-            ));
-            print_line(
-                "start it with enableControllerMode=true, and start the other replicas in the same way on empty directories",
             );
+            let document = json!({"store": directory.to_string(), "group": group, "logTo": end, "epoch": last.epoch});
+            Ok(OutputTable::report(text, document))
         }
         ClusterDirectorySubcommand::Release(_) => {
             mq_broker::release_replica(&config).with_context(|| format!("{directory} cannot be released"))?;
-            print_line(format_args!("{directory} is a standalone store now; start it without enableControllerMode"));
-            print_line(format_args!(
-                "stop the other replicas of {group} first, or give this broker another brokerName"
-            ));
+            let text = format!(
+                "{directory} is a standalone store now; start it without enableControllerMode\n\
+                 stop the other replicas of {group} first, or give this broker another brokerName"
+            );
+            Ok(OutputTable::report(text, json!({"store": directory.to_string(), "group": group})))
         }
     }
-    Ok(())
 }

@@ -55,6 +55,14 @@ impl NodeFiles {
         Some(Self { ca, certificate, key, node_name: settings.node_name.clone() })
     }
 
+    /// Returns the options with which this process is a client of its own broker.
+    pub(crate) fn own_client_options(config: &BrokerConfig) -> Result<SecurityOptions> {
+        match Self::of(config) {
+            Some(node) if config.security.tls_mode().connects_with_tls() => node.client_options(),
+            _ => Ok(SecurityOptions::default()),
+        }
+    }
+
     pub(crate) fn client_options(&self) -> Result<SecurityOptions> {
         Ok(SecurityOptions::default().tls(TlsConnector::for_node(
             &self.ca,

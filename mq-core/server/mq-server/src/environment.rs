@@ -10,7 +10,7 @@ pub(crate) const SETTING_PREFIX: &str = "MQ_CONF_";
 /// The commands that start a server or read a broker's settings.
 const SERVER_COMMANDS: [&str; 7] = ["namesrv", "broker", "up", "console", "doctor", "cluster", "store"];
 /// These flags belong to a single call, and `--set` has [`SETTING_PREFIX`].
-const FLAGS_WITHOUT_VARIABLE: [&str; 3] = ["set", "output", "skip-damaged"];
+const FLAGS_WITHOUT_VARIABLE: [&str; 2] = ["set", "skip-damaged"];
 /// The flags that stand for a setting, with its key.
 const SETTING_FLAGS: [(&str, &str); 11] = [
     ("store", "storePathRootDir"),

@@ -20,7 +20,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::from_process().unwrap_or_else(|error| mq_process::log::exit_with_usage(&error));
     arguments.init_log();
     match mq_server::run(arguments) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(status) => status,
         Err(error) => {
             mq_process::log::print_error(&mq_server::format_error(&error));
             ExitCode::FAILURE

@@ -1,6 +1,5 @@
 //! The output format of a command, for people or for programs, and the width of the terminal.
 
-use clap::ValueEnum;
 use comfy_table::Table;
 
 /// The width when the output goes to a pipe or a file.
@@ -8,7 +7,7 @@ const DEFAULT_WIDTH: usize = 120;
 /// A smaller terminal gets lines of this width, because nothing readable fits into less.
 const MIN_WIDTH: usize = 40;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutputFormat {
     Table,
     Json,

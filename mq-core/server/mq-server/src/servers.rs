@@ -13,12 +13,13 @@ use mq_grpc::{GrpcServer, name_server_handler};
 use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
+use txn_relay::ConfiguredDatabase;
 
 use crate::arguments::{BrokerOptions, NamesrvOptions, UpOptions};
 use crate::broker_ports::{BrokerPorts, reachable_at};
 use crate::endpoint::{EndpointAddress, StoreEndpoint};
 use crate::listen::reserve;
-use crate::{banner, console, dns, metrics, name_server_metrics, security, settings};
+use crate::{banner, console, dns, metrics, name_server_metrics, relay, security, settings};
 
 /// How long `ready` waits for a name server on another machine. Without one, the broker still serves clients that know its
 /// address.
@@ -90,10 +91,10 @@ pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
         return Ok(());
     }
     let ports = BrokerPorts::reserve(&mut config, &exposure)?;
-    OpenBroker::open(config, ports).await?.serve(REGISTRATION_TIMEOUT, None, shutdown).await
+    OpenBroker::open(config, ports).await?.serve(REGISTRATION_TIMEOUT, None, None, shutdown).await
 }
 
-pub(crate) async fn up(options: &UpOptions) -> Result<()> {
+pub(crate) async fn up(options: &UpOptions, database: Option<ConfiguredDatabase>) -> Result<()> {
     let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let mut config = settings::load(&options.store)?;
     crate::nodes::reject_multi_node_directory(&config.store_root)?;
@@ -130,7 +131,7 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     // The name server stops after the broker, so that the broker can unregister.
     let stop = CancellationToken::new();
     let running = mq_process::spawn(server.run(name_server.listen()?, stop.clone()));
-    let served = broker.serve(LOCAL_REGISTRATION_TIMEOUT, Some(options), shutdown).await;
+    let served = broker.serve(LOCAL_REGISTRATION_TIMEOUT, Some(options), database, shutdown).await;
     stop.cancel();
     let ended = running.await.context("the name server failed")?;
     served.and(ended.context("the name server failed"))
@@ -175,11 +176,12 @@ impl OpenBroker {
         Ok(Self { node, grpc: GrpcServer::new(handle), ports })
     }
 
-    /// Runs the node until `shutdown`, or until it fails. The node of `mq up` has a console.
+    /// Runs the node until `shutdown`, or until it fails. The node of `mq up` has a console, and a relay if it has a database.
     async fn serve(
         self,
         registration_timeout: Duration,
         up: Option<&UpOptions>,
+        database: Option<ConfiguredDatabase>,
         shutdown: CancellationToken,
     ) -> Result<()> {
         let Self { node, grpc, ports } = self;
@@ -193,25 +195,37 @@ impl OpenBroker {
         if let Some(listener) = metrics_listener {
             mq_process::spawn(metrics::serve(node.handle(), listener, stop_metrics.clone()));
         }
+        // The node stops after the relay, which finishes its last batch.
+        let stop_node = if database.is_some() { CancellationToken::new() } else { shutdown.clone() };
         // In a task of its own, it gives back its permit also while a change of role blocks this one.
-        let stop_grpc = shutdown.clone();
+        let stop_grpc = stop_node.clone();
         let serving_grpc = mq_process::spawn(async move { grpc.run(stop_grpc).await });
+        let mut relayed = Ok(());
         let starting = async {
-            announce(&handle, registration_timeout).await;
+            let registering = wait_for_registration(&handle, registration_timeout);
+            if let Some(database) = database {
+                if shutdown.run_until_cancelled(registering).await.is_some() {
+                    relayed = relay::run_embedded(database, handle.config(), name_servers.join(";"), &shutdown).await;
+                }
+                stop_node.cancel();
+            } else {
+                registering.await;
+                banner::print_line("ready");
+            }
             if replication.in_group {
                 save_accepted_names(&handle).await;
             }
             std::future::pending().await
         };
         let ended = tokio::select! {
-            ended = node.run(listeners, shutdown.clone()) => ended,
+            ended = node.run(listeners, stop_node.clone()) => ended,
             never = starting => never,
         };
         // A node that fails has not cancelled the token.
-        shutdown.cancel();
+        stop_node.cancel();
         serving_grpc.await.context("the gRPC server failed")?;
         let kind = if replication.in_group { "replica" } else { "broker" };
-        ended.with_context(|| format!("the {kind} on {} ended", store_root.display()))
+        ended.with_context(|| format!("the {kind} on {} ended", store_root.display())).and(relayed)
     }
 }
 
@@ -225,12 +239,11 @@ async fn save_accepted_names(node: &NodeHandle) {
     mq_process::run_blocking(move || node.config().save_names()).await;
 }
 
-/// Prints `ready` once the store is open and a name server knows the broker. A replica does not wait for that, because it registers
+/// Waits until the store is open and a name server knows the broker. A replica does not wait for that, because it registers
 /// only after its group has given it an id.
-async fn announce(node: &NodeHandle, timeout: Duration) {
+async fn wait_for_registration(node: &NodeHandle, timeout: Duration) {
     let broker = node.opened().await;
     if !node.config().replication.in_group && tokio::time::timeout(timeout, broker.registered()).await.is_err() {
         warn!("no name server responds yet; clients cannot find this broker until one does");
     }
-    banner::print_line("ready");
 }

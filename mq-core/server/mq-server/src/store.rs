@@ -11,10 +11,9 @@ use mq_client::UnixMillis;
 use mq_store::{Backend, FileBackend, RebuildReport, RepairAdvice, Severity, VerifyFinding, VerifyReport};
 use serde_json::{Value, json};
 
-use crate::admin::parse_time;
+use crate::admin::{OutputTable, parse_time};
 use crate::arguments::BrokerConfigOptions;
 use crate::banner::print_line;
-use crate::output::OutputFormat;
 use crate::security::ServerSecurityFlags;
 use crate::settings;
 
@@ -40,8 +39,6 @@ enum StoreSubcommand {
     Verify {
         #[command(flatten)]
         store: BrokerConfigOptions,
-        #[arg(long, value_enum, default_value = "table")]
-        output: OutputFormat,
     },
     /// Corrects single wrong bytes of the log. The broker's next start derives all queues, the index and the timers from the log
     /// again.
@@ -80,29 +77,16 @@ enum StoreSubcommand {
 }
 
 /// `verify` and `repair` fail if the store is damaged.
-pub(crate) fn run(command: &StoreCommand) -> Result<()> {
+pub(crate) fn run(command: &StoreCommand) -> Result<OutputTable> {
     match &command.command {
-        StoreSubcommand::Verify { store, output } => verify(&settings::load(store)?, *output)?,
-        StoreSubcommand::Rebuild { store, skip_damaged } => {
-            let config = settings::load(store)?;
-            let RebuildReport { corrected_bytes, skipped_ranges } = mq_broker::rebuild_store(&config, *skip_damaged)?;
-            if corrected_bytes > 0 {
-                print_line(format!("{corrected_bytes} wrong bytes of the log are corrected"));
-            }
-            for log in skipped_ranges {
-                print_line(format!("the messages in log offsets {}..{} are lost", log.start, log.end));
-            }
-            print_line(
-                "the next start of the broker reads the whole log and writes all queues, the index and the timers again",
-            );
-        }
-        StoreSubcommand::Repair { store, namesrv, security } => repair(store, namesrv.as_deref(), security)?,
+        StoreSubcommand::Verify { store } => verify(&settings::load(store)?),
+        StoreSubcommand::Rebuild { store, skip_damaged } => rebuild(&settings::load(store)?, *skip_damaged),
+        StoreSubcommand::Repair { store, namesrv, security } => repair(store, namesrv.as_deref(), security),
         StoreSubcommand::Restore { store, until, history, whole_log } => {
             let options = RestoreOptions { until: *until, history: history.clone(), whole_log: *whole_log };
-            restore(&settings::load(store)?, options)?;
+            restore(&settings::load(store)?, options)
         }
     }
-    Ok(())
 }
 
 /// Returns true if another process has the store open.
@@ -111,19 +95,38 @@ pub(crate) fn is_in_use(store: &Path) -> bool {
     store.join("lock").exists() && lock().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
-fn verify(config: &BrokerConfig, output: OutputFormat) -> Result<()> {
+fn verify(config: &BrokerConfig) -> Result<OutputTable> {
     let report = mq_broker::verify_store(config)?;
     let is_replica = mq_broker::is_replica(config);
-    match output {
-        OutputFormat::Table => print_line(text(&report, is_replica)),
-        OutputFormat::Json => print_line(serde_json::to_string_pretty(&as_json(&report, is_replica))?),
-    }
     let damages = report.findings.iter().filter(|finding| finding.severity > Severity::Doubt).count();
-    ensure!(!report.has_damage(), "{} is damaged: {damages} findings", config.store_root.display());
-    Ok(())
+    let failure =
+        report.has_damage().then(|| format!("{} is damaged: {damages} findings", config.store_root.display()));
+    let table = OutputTable::report(text(&report, is_replica), as_json(&report, is_replica));
+    Ok(table.failures(failure.into_iter().collect()))
 }
 
-fn repair(store: &BrokerConfigOptions, name_servers: Option<&str>, security: &ServerSecurityFlags) -> Result<()> {
+fn rebuild(config: &BrokerConfig, skip_damaged: bool) -> Result<OutputTable> {
+    let RebuildReport { corrected_bytes, skipped_ranges } = mq_broker::rebuild_store(config, skip_damaged)?;
+    let mut lines = Vec::new();
+    if corrected_bytes > 0 {
+        lines.push(format!("{corrected_bytes} wrong bytes of the log are corrected"));
+    }
+    let mut skipped = Vec::new();
+    for log in skipped_ranges {
+        lines.push(format!("the messages in log offsets {}..{} are lost", log.start, log.end));
+        skipped.push(json!({"from": log.start, "to": log.end}));
+    }
+    lines.push(
+        "the next start of the broker reads the whole log and writes all queues, the index and the timers again".into(),
+    );
+    Ok(OutputTable::report(lines.join("\n"), json!({"correctedBytes": corrected_bytes, "skippedRanges": skipped})))
+}
+
+fn repair(
+    store: &BrokerConfigOptions,
+    name_servers: Option<&str>,
+    security: &ServerSecurityFlags,
+) -> Result<OutputTable> {
     let mut config = settings::load_with_name_servers(store, name_servers)?;
     security.apply(&mut config.security_settings);
     // Without a CA no other replica takes this one for a node.
@@ -142,28 +145,38 @@ fn repair(store: &BrokerConfigOptions, name_servers: Option<&str>, security: &Se
         print_line("no checksum shows a damaged range of the log, so nothing was fetched");
     }
     // A repair does not see missing files, or damage that no trusted checksum covers.
-    verify(&config, OutputFormat::Table)
+    verify(&config)
 }
 
-fn restore(config: &BrokerConfig, options: RestoreOptions) -> Result<()> {
+fn restore(config: &BrokerConfig, options: RestoreOptions) -> Result<OutputTable> {
     let directory = config.store_root.display();
     let restoring = async { Ok(Box::pin(mq_broker::restore(config, options)).await?) };
     let RestoreReport { history, start, end, last_store_time, warnings } =
         crate::block_on(restoring).with_context(|| format!("{directory} is not restored"))?;
     config.save_names();
-    print_line(format_args!("{directory} has log offsets {start}..{end} of history {history}"));
     let time = Timestamp::from_millisecond(last_store_time.0).unwrap_or_default();
-    print_line(format_args!("the last restored record was stored at {time}; anything later is not in this store"));
-    for warning in warnings {
-        print_line(format_args!("warning: {warning}"));
-    }
-    print_line(format_args!("make sure that no other broker runs as {}", config.broker_name));
-    print_line(if config.replication.in_group {
+    let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
+    let mut lines = vec![
+        format!("{directory} has log offsets {start}..{end} of history {history}"),
+        format!("the last restored record was stored at {time}; anything later is not in this store"),
+    ];
+    lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.push(format!("make sure that no other broker runs as {}", config.broker_name));
+    let next_step = if config.replication.in_group {
         "then run `mq cluster init` on this directory and start it, and start the other replicas on empty directories"
     } else {
         "then start the broker with the same settings; a slave starts on an empty directory"
+    };
+    lines.push(next_step.to_owned());
+    let document = json!({
+        "store": directory.to_string(),
+        "history": history,
+        "logFrom": start,
+        "logTo": end,
+        "lastStoredAt": last_store_time,
+        "warnings": warnings,
     });
-    Ok(())
+    Ok(OutputTable::report(lines.join("\n"), document))
 }
 
 fn advice(finding: &VerifyFinding, is_replica: bool) -> String {

@@ -1,4 +1,4 @@
-//! Runs the real `txn-relay` binary with its probes on a free port. Dropping it kills it with SIGKILL.
+//! Runs a real `mq relay` with its probes on a free port. Dropping it kills it with SIGKILL.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::child::LoggedChild;
-use crate::process::{START_TIMEOUT, free_ports, workspace_binary};
+use crate::process::{START_TIMEOUT, free_ports, mq_binary};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A `txn-relay` process, which can be restarted on the same port.
+/// A process of `mq relay`, which can be restarted on the same port.
 pub struct RelayProcess {
     /// The address of its probes and metrics.
     pub listen: SocketAddr,
@@ -24,16 +24,11 @@ pub struct RelayProcess {
 impl RelayProcess {
     /// Prepares a relay that logs into `directory`. `arguments` are all but `--listen`. [`RelayProcess::start`] runs it.
     pub fn new(directory: &Path, arguments: &[&str]) -> Result<Self> {
-        Self::from_program(&workspace_binary("txn-relay")?, directory, arguments)
-    }
-
-    /// Prepares a relay that runs `program`.
-    pub fn from_program(program: &Path, directory: &Path, arguments: &[&str]) -> Result<Self> {
         let [port] = free_ports()?;
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut command = Command::new(program);
-        command.args(arguments).args(["--listen", &listen.to_string()]);
-        let child = LoggedChild::new("txn-relay", directory.join(format!("txn-relay-{port}.log")));
+        let mut command = Command::new(mq_binary()?);
+        command.arg("relay").args(arguments).args(["--listen", &listen.to_string()]);
+        let child = LoggedChild::new("mq relay", directory.join(format!("relay-{port}.log")));
         Ok(Self { listen, command, child })
     }
 
@@ -87,7 +82,7 @@ impl RelayProcess {
 impl Drop for RelayProcess {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("==== txn-relay at {}\n{}", self.listen, self.log());
+            eprintln!("==== mq relay at {}\n{}", self.listen, self.log());
         }
     }
 }

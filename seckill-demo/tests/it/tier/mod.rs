@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use mq_admin::Admin;
 use mq_client::ClientOptions;
 use mq_test_support::{Proxy, Upstream, equal, eventually};
-use mq_testkit::process::{shop_launcher, workspace_binary};
+use mq_testkit::process::shop_launcher;
 use mq_testkit::s3::S3Server;
 use order_service::orders::tables::order;
 use order_service::red_packets::{self, packets};
@@ -120,16 +120,17 @@ impl Shop {
         self.group.all_in_sync().await.unwrap();
     }
 
-    /// Returns the topic and the keys of each transaction that `txn-relay compare` lists, sorted.
+    /// Returns the topic and the keys of each transaction that `mq outbox compare` lists, sorted.
     async fn lost_transactions(&self) -> Vec<(String, String)> {
         let mut lost = Vec::new();
         for (service, group) in [("orders", "order-service"), ("logistics", "logistics")] {
-            let output = self.run(commands("txn-relay compare")[0], service, group).await;
+            let command = format!("{} --json", commands("mq outbox compare")[0]);
+            let output = self.run(&command, service, group).await;
             assert_eq!(output.status.code(), Some(3));
-            for line in String::from_utf8(output.stdout).unwrap().lines() {
-                let cells: Vec<&str> = line.split('\t').collect();
-                let ["lost", _, _, topic, keys] = cells[..] else { panic!("{line}") };
-                lost.push((topic.to_owned(), keys.to_owned()));
+            let rows: Vec<BTreeMap<String, String>> = serde_json::from_slice(&output.stdout).unwrap();
+            for row in rows {
+                assert_eq!(row["finding"], "lost", "{row:?}");
+                lost.push((row["topic"].clone(), row["keys"].clone()));
             }
         }
         lost.sort();
@@ -208,7 +209,7 @@ async fn lose_all_disks_and_follow_the_runbook(shop: &Shop, bucket: &Proxy, serv
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis and SeaweedFS"]
 async fn runbook_brings_the_shop_back_after_all_disks_of_its_group_are_lost() {
-    let build = || workspace_binary("txn-relay").and_then(|_| shop_launcher("seckill-demo"));
+    let build = || shop_launcher("seckill-demo");
     let launcher = tokio::task::spawn_blocking(build).await.unwrap().unwrap();
     let bin = launcher.parent().unwrap().canonicalize().unwrap();
     let server = S3Server::start().await.unwrap();

@@ -1,4 +1,4 @@
-//! `txn-relay compare`, with SQLite and embedded brokers. A new broker stands for one that was restored to an
+//! `mq outbox compare`, with SQLite and embedded brokers. A new broker stands for one that was restored to an
 //! earlier time.
 
 use std::time::Duration;
@@ -10,13 +10,12 @@ use mq_protocol::codes::request;
 use mq_protocol::drain::{DrainOptions, DrainReport};
 use mq_test_support::{equal, eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions, create_topics};
-use tokio::process::Command;
 use txn_sdk::{
     MarkerOptions, MarkerStore, Message, MessageSet, TRANSACTION_ID_PROPERTY, TransactionId, TxnProducer, Verdict,
 };
 
 use crate::fixture::{
-    GROUP, PROGRAM, ProgramOutput, Relay, ServiceDatabase, TOPIC, insert_row, insert_rows, send_half, start_cluster,
+    GROUP, ProgramOutput, Relay, ServiceDatabase, TOPIC, insert_row, insert_rows, mq, send_half, start_cluster,
 };
 
 impl ServiceDatabase {
@@ -53,8 +52,8 @@ impl ServiceDatabase {
 
     async fn compare_with(&self, cluster: &Cluster, group: &str, flags: &[&str]) -> Comparison {
         let since = Timestamp::now() - SignedDuration::from_hours(1);
-        let mut command = Command::new(PROGRAM);
-        command.args(["compare", "--group", group, "--database", &self.url, "--since", &since.to_string()]);
+        let mut command = mq("outbox");
+        command.args(["compare", "--json", "--group", group, "--database", &self.url, "--since", &since.to_string()]);
         Comparison(ProgramOutput::of(command.env("NAMESRV_ADDR", cluster.name_servers()).args(flags)).await)
     }
 }
@@ -62,10 +61,10 @@ impl ServiceDatabase {
 struct Comparison(ProgramOutput);
 
 impl Comparison {
-    /// Each of `rows` has a difference, a topic and keys.
+    /// Each of `rows` has a finding, a topic and keys.
     #[track_caller]
     fn expect(&self, status: i32, rows: &[&str], log: &str) {
-        assert_eq!(self.0.columns(&[0, 3, 4]), rows, "{}", self.0.stderr);
+        assert_eq!(self.0.fields(&["finding", "topic", "keys"]), rows, "{}", self.0.stderr);
         self.0.expect(status, log);
     }
 }
@@ -199,8 +198,8 @@ async fn transactions_of_a_stopped_broker_name_are_not_called_lost() {
     let comparison = database.compare_with(&first, GROUP, &["--ignore-removed", "second"]).await;
     comparison.expect(0, &[], "Removed brokers (second) were not compared");
     comparison.expect(0, &[], "run `mq explain KEY` first");
-    let comparison = database.compare_with(&first, GROUP, &["--nameserver", "127.0.0.1:1"]).await;
-    comparison.expect(1, &[], "check --nameserver or NAMESRV_ADDR");
+    let comparison = database.compare_with(&first, GROUP, &["--namesrv", "127.0.0.1:1"]).await;
+    comparison.expect(1, &[], "check --namesrv or NAMESRV_ADDR");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,6 @@
 //! What the tests of the program share: an embedded broker, a service's database on SQLite, and the program itself.
 
 use std::ops::ControlFlow;
-use std::path::Path;
 use std::process::Output;
 
 use mq_admin::Admin;
@@ -11,14 +10,15 @@ use mq_client::{
 use mq_net::Connector;
 use mq_test_support::{TIMEOUT, equal, eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions, create_topics};
+use mq_testkit::process::mq_binary;
 use mq_testkit::relay::{RelayProcess, write_shards_config};
+use serde_json::Value;
 use sqlx::{AssertSqlSafe, Executor, SqlitePool};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use txn_sdk::{MarkerOptions, MarkerStore, TRANSACTION_ID_PROPERTY, TransactionId};
 
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_txn-relay");
 pub(crate) const GROUP: &str = "orders";
 pub(crate) const TOPIC: &str = "ORDER_PAID";
 
@@ -136,9 +136,9 @@ pub(crate) struct Relay {
 impl Relay {
     pub(crate) fn spawn(name_servers: &str, flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut arguments = vec!["--nameserver", name_servers];
+        let mut arguments = vec!["--namesrv", name_servers];
         arguments.extend(flags);
-        let mut process = RelayProcess::from_program(Path::new(PROGRAM), directory.path(), &arguments).unwrap();
+        let mut process = RelayProcess::new(directory.path(), &arguments).unwrap();
         process.spawn().unwrap();
         Self { process, _directory: directory }
     }
@@ -197,17 +197,30 @@ impl ProgramOutput {
         assert!(self.status == Some(status) && has_text, "expected status {status} and {text:?}, got {self:?}");
     }
 
-    /// Returns these columns of each tab-separated line, joined by spaces.
-    pub(crate) fn columns(&self, indexes: &[usize]) -> Vec<String> {
-        let select = |line: &str| {
-            let cells: Vec<&str> = line.split('\t').collect();
-            Vec::from_iter(indexes.iter().map(|index| cells[*index])).join(" ")
-        };
-        self.stdout.lines().map(select).collect()
+    /// Returns the objects that `--json` has printed. A command that fails early prints nothing.
+    pub(crate) fn rows(&self) -> Vec<Value> {
+        if self.stdout.is_empty() && self.status != Some(0) {
+            return Vec::new();
+        }
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:?}"))
+    }
+
+    /// Returns these fields of each row, joined by spaces.
+    pub(crate) fn fields(&self, names: &[&str]) -> Vec<String> {
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let select = |row: &Value| Vec::from_iter(names.iter().map(|name| text(&row[*name]))).join(" ");
+        self.rows().iter().map(select).collect()
     }
 }
 
-/// Runs the program to its end.
-pub(crate) async fn run(arguments: &[&str]) -> ProgramOutput {
-    ProgramOutput::of(Command::new(PROGRAM).args(arguments)).await
+/// Returns a command of `mq`, such as `relay`.
+pub(crate) fn mq(subcommand: &str) -> Command {
+    let mut command = Command::new(mq_binary().unwrap());
+    command.arg(subcommand);
+    command
+}
+
+/// Runs a command of `mq` to its end.
+pub(crate) async fn run(subcommand: &str, arguments: &[&str]) -> ProgramOutput {
+    ProgramOutput::of(mq(subcommand).args(arguments)).await
 }

@@ -70,7 +70,7 @@ async fn copy_is_rejected_until_it_has_a_new_identity() {
     commit_without_verdict(&cluster, &original, "open-in-original").await;
     commit_without_verdict(&cluster, &copy, "open-in-copy").await;
 
-    run(&["new-identity", "--database", &copy.url]).await.expect(0, "");
+    run("outbox", &["new-identity", "--database", &copy.url]).await.expect(0, "");
     insert_row(&original.pool, "row-of-original").await;
     insert_row(&copy.pool, "row-of-copy").await;
     expect_published(&cluster, &["open-in-original", "open-in-copy", "row-of-original", "row-of-copy"]).await;
@@ -78,8 +78,8 @@ async fn copy_is_rejected_until_it_has_a_new_identity() {
 
     let since = (Timestamp::now() - SignedDuration::from_hours(1)).to_string();
     let compare =
-        ["compare", "--config", &config.path, "--group", GROUP, "--since", &since, "--nameserver", &name_servers];
-    run(&compare).await.expect(0, "Compared 4 committed");
+        ["compare", "--config", &config.path, "--group", GROUP, "--since", &since, "--namesrv", &name_servers];
+    run("outbox", &compare).await.expect(0, "Compared 4 committed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,7 +96,7 @@ async fn copy_that_was_never_reached_loses_no_message() {
         sqlx::query("SELECT 1 FROM checkback_marker").fetch_optional(&original.pool).await.unwrap().is_some()
     })
     .await;
-    run(&["new-identity", "--database", &copy.url]).await.expect(0, "");
+    run("outbox", &["new-identity", "--database", &copy.url]).await.expect(0, "");
     execute(&copy.pool, "ALTER TABLE hidden RENAME TO checkback_schema").await;
     expect_published(&cluster, &["open"]).await;
 }
@@ -129,7 +129,7 @@ async fn wrong_file_is_rejected_without_its_password() {
         ("[[database]]\nurl = 'jdbc:mysql://a,b:no-port/shop?password=hunter2'", "check its hosts"),
     ] {
         std::fs::write(file.path(), text).unwrap();
-        let output = run(&["--config", file.path().to_str().unwrap()]).await;
+        let output = run("relay", &["--config", file.path().to_str().unwrap()]).await;
         output.expect(1, expected);
         assert!(!output.stderr.contains("hunter2"), "{output:?}");
     }

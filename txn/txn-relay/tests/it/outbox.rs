@@ -1,24 +1,20 @@
 //! What an operator sees of an outbox and does with it, on SQLite.
 
+use jiff::Timestamp;
 use mq_admin::Admin;
 use mq_client::ClientOptions;
 use mq_test_support::{equal, eventually, matching};
+use mq_testkit::process::mq_binary;
+use serde_json::json;
+use tokio::process::Command;
 
 use crate::fixture::{
     ConfigFile, ProgramOutput, Relay, ServiceDatabase, execute, expect_published, insert_row, insert_rows, run,
     start_cluster,
 };
 
-// The columns of `list`.
-const DATABASE: usize = 0;
-const SEQ: usize = 1;
-const STATE: usize = 2;
-const KEYS: usize = 7;
-const MESSAGE_ID: usize = 8;
-const LAST_ERROR: usize = 9;
-
 async fn run_with(command: &str, flag: &str, value: &str) -> ProgramOutput {
-    run(&Vec::from_iter(command.split_whitespace().chain([flag, value]))).await
+    run("outbox", &Vec::from_iter(command.split_whitespace().chain([flag, value]))).await
 }
 
 impl ServiceDatabase {
@@ -26,28 +22,48 @@ impl ServiceDatabase {
         run_with(command, "--database", &self.url).await
     }
 
-    async fn list(&self, flags: &str, columns: &[usize]) -> Vec<String> {
-        let output = self.run(&format!("list {flags}")).await;
+    async fn list(&self, flags: &str, fields: &[&str]) -> Vec<String> {
+        let output = self.run(&format!("list --json {flags}")).await;
         output.expect(0, "");
-        output.columns(columns)
+        output.fields(fields)
     }
 
     async fn wait_for_states(&self, rows: &[&str]) {
-        eventually("the rows are listed", async || equal(self.list("", &[SEQ, STATE]).await, rows)).await;
+        eventually("the rows are listed", async || equal(self.list("", &["seq", "state"]).await, rows)).await;
     }
 }
 
 #[tokio::test]
-async fn list_prints_one_line_for_each_row() {
+async fn list_prints_each_field_of_a_row() {
     let database = ServiceDatabase::new().await;
     let columns = "created_ms, order_key, message_keys, state, last_error";
-    insert_rows(&database.pool, columns, "(1500, 'user-7', 'one\ttwo\nthree', 'rejected', 'too late')").await;
+    insert_rows(&database.pool, columns, "(1500, 'user-7', 'one two', 'rejected', 'too late')").await;
+    let output = database.run("list --json").await;
+    let expected = json!({
+        "database": "default",
+        "seq": 1,
+        "state": "rejected",
+        "created": "1970-01-01T00:00:01.500Z",
+        "group": "default",
+        "topic": "ORDER_PAID",
+        "order_key": "user-7",
+        "keys": "one two",
+        "message_id": output.fields(&["message_id"]).concat(),
+        "last_error": "too late",
+    });
+    let mut rows = output.rows();
+    // RFC 3339 allows any number of decimals.
+    let created: Timestamp = rows[0]["created"].as_str().unwrap().parse().unwrap();
+    rows[0]["created"] = json!(format!("{created:.3}"));
+    assert_eq!(rows, [expected]);
+}
+
+#[tokio::test]
+async fn keys_cannot_add_a_line_to_the_table() {
+    let database = ServiceDatabase::new().await;
+    insert_rows(&database.pool, "message_keys", "('first\nsecond')").await;
     let output = database.run("list").await;
-    let id = output.columns(&[MESSAGE_ID]).concat();
-    let line =
-        format!("default|1|rejected|1970-01-01T00:00:01.500Z|default|ORDER_PAID|user-7|one two three|{id}|too late\n");
-    assert_eq!(output.stdout.replace('\t', "|"), line);
-    output.expect(0, "database\tseq\tstate\tcreated\tgroup\ttopic\torder key\tkeys\tmessage id\tlast error\n");
+    assert!(output.stdout.lines().any(|line| line.contains("first") && line.contains("second")), "{output:?}");
 }
 
 #[tokio::test]
@@ -59,7 +75,7 @@ async fn list_selects_rows_by_its_flags() {
         ('{}', 'billing', 'PAID', 'order-10', NULL, 'ready'),
         ('{}', 'orders', 'REFUNDED', 'order-1', NULL, 'rejected')";
     execute(&database.pool, insert).await;
-    let by_message_id = format!("--key {}", database.list("", &[MESSAGE_ID]).await[2]);
+    let by_message_id = format!("--key {}", database.list("", &["message_id"]).await[2]);
     for (flags, expected) in [
         ("", "1 2 3 4"),
         ("--key order-1", "1 2 4"),
@@ -72,7 +88,7 @@ async fn list_selects_rows_by_its_flags() {
         ("--limit 2", "1 2"),
         ("--rejected --limit 1", "2"),
     ] {
-        assert_eq!(database.list(flags, &[SEQ]).await.join(" "), expected, "{flags}");
+        assert_eq!(database.list(flags, &["seq"]).await.join(" "), expected, "{flags}");
     }
     database.run("list --limit 3").await.expect(0, "raise --limit");
     assert!(!database.run("list --limit 4").await.stderr.contains("raise --limit"));
@@ -82,12 +98,15 @@ async fn list_selects_rows_by_its_flags() {
 async fn command_that_explain_suggests_finds_a_waiting_row() {
     let cluster = start_cluster("").await;
     let database = ServiceDatabase::new().await;
-    insert_rows(&database.pool, "message_keys", "('order-7'), ('order-8')").await;
+    insert_rows(&database.pool, "message_keys", "('order;7'), ('order-8')").await;
     let admin = Admin::new(ClientOptions::new(cluster.name_servers())).unwrap();
-    let fix = admin.explain("order-7", None).await.unwrap().missing.remove(0).fix;
-    let command = fix.split('`').find_map(|part| part.strip_prefix("txn-relay ")).expect(&fix);
-    let words = command.split(' ').map(|word| if word == "URL" { database.url.as_str() } else { word });
-    assert_eq!(run(&Vec::from_iter(words)).await.columns(&[KEYS]), ["order-7"]);
+    let fix = admin.explain("order;7", None).await.unwrap().missing.remove(0).fix;
+    let command = fix.split('`').find_map(|part| part.strip_prefix("mq outbox ")).expect(&fix);
+    // A shell removes the quotes around the key.
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!(r#""$MQ" outbox {} --json"#, command.replace("URL", r#""$URL""#)));
+    let output = ProgramOutput::of(shell.env("MQ", mq_binary().unwrap()).env("URL", &database.url)).await;
+    assert_eq!(output.fields(&["keys"]), ["order;7"], "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,7 +118,7 @@ async fn rejected_rows_are_published_after_a_retry() {
     let _relay = Relay::spawn(&cluster.name_servers(), &["--database", &database.url]);
     database.wait_for_states(&["1 rejected", "2 rejected", "3 rejected"]).await;
     database.run("list --rejected").await.expect(0, "transactionMaxDelaySec");
-    let listed_ids = database.list("", &[MESSAGE_ID]).await;
+    let listed_ids = database.list("", &["message_id"]).await;
 
     execute(&database.pool, "UPDATE checkback_outbox SET delay_ms = NULL").await;
     database.run("retry 2").await.expect(0, "tries row 2 again");
@@ -130,8 +149,8 @@ async fn rows_wait_while_the_broker_takes_no_transactions() {
     insert_rows(&database.pool, "message_keys, order_key", "('plain', NULL), ('ordered', 'user-7')").await;
     let _relay = Relay::spawn(&cluster.name_servers(), &["--database", &database.url]);
     let has_reason = |errors: &Vec<String>| errors[0].contains("rejectTransactionMessage");
-    eventually("a row has the reason", async || matching(database.list("", &[LAST_ERROR]).await, has_reason)).await;
-    assert_eq!(database.list("", &[STATE]).await, ["waiting", "waiting"]);
+    eventually("a row has the reason", async || matching(database.list("", &["last_error"]).await, has_reason)).await;
+    assert_eq!(database.list("", &["state"]).await, ["waiting", "waiting"]);
 
     let admin = Admin::new(ClientOptions::new(cluster.name_servers())).unwrap();
     let masters = admin.masters().await.unwrap();
@@ -168,7 +187,7 @@ async fn command_that_cannot_apply_changes_nothing() {
         database.run(command).await.expect(status, error);
     }
     insert_rows(&database.pool, "order_key", "('user-7')").await;
-    assert_eq!(database.list("", &[SEQ, STATE]).await, ["1 waiting", "2 waiting"]);
+    assert_eq!(database.list("", &["seq", "state"]).await, ["1 waiting", "2 waiting"]);
     ServiceDatabase::without_tables().run("list").await.expect(1, "cannot be read");
 }
 
@@ -179,8 +198,9 @@ async fn command_changes_only_the_databases_that_it_names() {
     insert_row(&first.pool, "kept").await;
     insert_row(&second.pool, "discarded").await;
     let config = ConfigFile::new(&[&first.url, &second.url]);
+    let list = async || run_with("list --json", "--config", &config.path).await.fields(&["database", "seq", "keys"]);
+    assert_eq!(list().await, ["database-1 1 kept", "database-2 1 discarded"]);
     for (command, status, text) in [
-        ("list", 0, "database-2\t1\twaiting"),
         ("discard 1", 1, "choose one with --name"),
         ("retry 1", 1, "choose one with --name"),
         ("discard 1 --name database-3", 1, "check --name"),
@@ -189,7 +209,7 @@ async fn command_changes_only_the_databases_that_it_names() {
     ] {
         run_with(command, "--config", &config.path).await.expect(status, text);
     }
-    assert_eq!(run_with("list", "--config", &config.path).await.columns(&[DATABASE, KEYS]), ["database-1 kept"]);
+    assert_eq!(list().await, ["database-1 1 kept"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,4 @@
-//! The program's flags, its life cycle and its log.
+//! The relay's flags, its life cycle and its log.
 
 use mq_net::Probe;
 use mq_test_support::{eventually, matching};
@@ -12,7 +12,7 @@ const PASSWORD: &str = "never-in-the-log";
 const NO_NAME_SERVER: &str = "127.0.0.1:1";
 
 async fn probe(relay: &Relay) -> ProgramOutput {
-    run(&["--probe", "--listen", &relay.process.listen.to_string()]).await
+    run("probe", &["ready", &relay.process.listen.to_string()]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,7 +51,7 @@ async fn wrong_flags_are_rejected() {
         ("--max-connections 0", 2, "invalid value"),
         ("--group orders", 1, "pass --database or --config"),
     ] {
-        run(&Vec::from_iter(flags.split(' '))).await.expect(status, error);
+        run("relay", &Vec::from_iter(flags.split(' '))).await.expect(status, error);
     }
 }
 
@@ -80,9 +80,9 @@ async fn log_never_has_the_password() {
     }
 }
 
-/// Returns the output of `txn-relay schema`. `None`: it has failed.
+/// Returns the output of `mq outbox schema`. `None`: it has failed.
 async fn schema(arguments: &str) -> Option<String> {
-    let output = run(&Vec::from_iter(["schema"].into_iter().chain(arguments.split(' ')))).await;
+    let output = run("outbox", &Vec::from_iter(["schema"].into_iter().chain(arguments.split(' ')))).await;
     (output.status == Some(0)).then_some(output.stdout)
 }
 
@@ -103,7 +103,7 @@ async fn waits_for_the_migration_that_its_log_advises() {
     let cluster = start_cluster("").await;
     let database = ServiceDatabase::without_tables();
     let relay = Relay::spawn(&cluster.name_servers(), &["--database", &database.url]);
-    relay.wait_for_log("`txn-relay schema sqlite`").await;
+    relay.wait_for_log("`mq outbox schema sqlite`").await;
     probe(&relay).await.expect(1, "lacks its tables");
     let tables: i64 = sqlx::query_scalar("SELECT count(*) FROM sqlite_schema").fetch_one(&database.pool).await.unwrap();
     assert_eq!(tables, 0);
@@ -123,7 +123,7 @@ mod smoke {
             (server.url(None), "might not survive a power cut"),
             (server.url(None).replace("root@", "stranger@"), "role \"stranger\" does not exist"),
         ] {
-            run(&["--database", &url, "--create-tables", "--nameserver", NO_NAME_SERVER]).await.expect(1, error);
+            run("relay", &["--database", &url, "--create-tables", "--namesrv", NO_NAME_SERVER]).await.expect(1, error);
         }
     }
 }

@@ -49,7 +49,7 @@ async fn publish(server: &DatabaseServer, suffix: &str) {
 async fn expect_list_to_read(server: &DatabaseServer, urls: &[String; 2]) {
     let expect_listed = async |index: usize| {
         insert_rows(&connect(server, DATABASES[index]), "message_keys", "('left-behind')").await;
-        run(&["list", "--database", &urls[index]]).await.expect(0, "left-behind");
+        run("outbox", &["list", "--database", &urls[index]]).await.expect(0, "left-behind");
     };
     tokio::join!(Box::pin(expect_listed(0)), Box::pin(expect_listed(1)));
 }
@@ -83,7 +83,9 @@ mod smoke {
             execute(&connect(&standby, "postgres"), statement).await;
         }
         let [without_primary, _] = urls(standby_port, standby_port);
-        run(&["list", "--database", &without_primary]).await.expect(1, "host 1 is read-only; host 2 is read-only");
+        run("outbox", &["list", "--database", &without_primary])
+            .await
+            .expect(1, "host 1 is read-only; host 2 is read-only");
 
         let urls = urls(standby_port, primary.tcp().port);
         let config = ConfigFile::new(&urls);

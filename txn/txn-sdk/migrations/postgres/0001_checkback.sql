@@ -96,7 +96,7 @@ CREATE OR REPLACE FUNCTION checkback_lock_order_key() RETURNS trigger LANGUAGE p
     ; IF is_direct THEN
         RAISE check_violation USING CONSTRAINT = ''checkback_topic_is_not_direct'', MESSAGE = concat(
             ''checkback_topic_is_not_direct: producer group '', NEW.producer_group, '' orders topic '', NEW.topic,
-            '' with half messages, so the outbox takes no order key for it: stop those producers, and run `txn-relay switch-topic`'')
+            '' with half messages, so the outbox takes no order key for it: stop those producers, and run `mq outbox switch-topic`'')
     ; END IF
     ; PERFORM pg_advisory_xact_lock((''x'' || left(encode(sha256(convert_to(
         concat_ws('' '', TG_RELID, NEW.producer_group, NEW.topic, NEW.order_key), ''UTF8'')), ''hex''), 16))::bit(64)::bigint)

@@ -95,7 +95,7 @@ CREATE INDEX IF NOT EXISTS checkback_outbox_state ON checkback_outbox (producer_
 CREATE INDEX IF NOT EXISTS checkback_outbox_order ON checkback_outbox (order_key, topic, producer_group, seq) WHERE order_key IS NOT NULL;
 CREATE TRIGGER IF NOT EXISTS checkback_topic_is_not_direct BEFORE INSERT ON checkback_outbox WHEN NEW.order_key IS NOT NULL
     AND EXISTS (SELECT 1 FROM checkback_direct_topic WHERE producer_group = NEW.producer_group AND topic = NEW.topic)
-    BEGIN SELECT RAISE(ABORT, 'checkback_topic_is_not_direct: the producer group orders this topic with half messages, so the outbox takes no order key for it: stop those producers, and run `txn-relay switch-topic`'); END;
+    BEGIN SELECT RAISE(ABORT, 'checkback_topic_is_not_direct: the producer group orders this topic with half messages, so the outbox takes no order key for it: stop those producers, and run `mq outbox switch-topic`'); END;
 
 -- One row for each producer group: the relay that publishes its outbox rows.
 CREATE TABLE IF NOT EXISTS checkback_lease (

@@ -74,10 +74,19 @@ struct InboxRowKey {
     is_unique: bool,
 }
 
+pub(super) fn identity(id: &str, fingerprint: u32) -> String {
+    format!("{id}#{fingerprint:08x}")
+}
+
+/// Returns the id in an [`identity`].
+pub(super) fn id_in(identity: &str) -> String {
+    identity.rsplit_once('#').unwrap_or_default().0.to_owned()
+}
+
 /// Returns a prefix that keeps new rows together in the index, followed by a hash. `docs/reference/sql-contract.md` defines it.
-fn stored_key(group: &str, message: &ReceivedMessage, key: &str, time: Option<Vec<u8>>) -> Vec<u8> {
+pub(super) fn stored_key([group, topic, tag]: [&str; 3], key: &str, time: Option<Vec<u8>>) -> Vec<u8> {
     let mut hash = Sha256::new();
-    for part in [group, &message.topic, message.tags().unwrap_or_default(), key] {
+    for part in [group, topic, tag, key] {
         hash.update((part.len() as u32).to_be_bytes());
         hash.update(part);
     }
@@ -90,7 +99,7 @@ fn stored_key(group: &str, message: &ReceivedMessage, key: &str, time: Option<Ve
 }
 
 /// Returns the four bytes of time and two of the counter in an id of RocketMQ's clients. Those for gRPC make 34 digits.
-fn time_and_counter(id: &str) -> Option<Vec<u8>> {
+pub(super) fn time_and_counter(id: &str) -> Option<Vec<u8>> {
     if id.len() < 32 || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return None;
     }
@@ -132,14 +141,14 @@ impl InboxLookupKeys {
     pub(super) fn new(group: &str, message: &ReceivedMessage, key: &DedupeKey) -> Result<Self, InboxError> {
         let id = &message.message_id;
         let fingerprint = inbox_fingerprint(message.property(property::KEYS).unwrap_or_default(), &message.body);
-        let identity = format!("{id}#{fingerprint:08x}");
+        let identity = identity(id, fingerprint);
         if identity.len() > MAX_IDENTITY_BYTES {
             return Err(InboxError::IdTooLong { bytes: identity.len(), limit: MAX_IDENTITY_BYTES });
         }
-        let stored = stored_key(group, message, &identity, time_and_counter(id));
+        let scope = [group, &message.topic, message.tags().unwrap_or_default()];
+        let stored = stored_key(scope, &identity, time_and_counter(id));
         let own = InboxRowKey { name: id.to_string(), stored, is_unique: true };
-        let business =
-            |name: String| InboxRowKey { stored: stored_key(group, message, &name, None), name, is_unique: false };
+        let business = |name: String| InboxRowKey { stored: stored_key(scope, &name, None), name, is_unique: false };
         let (key, earlier) = match key.business_key(message)? {
             Some(name) if name != identity => (business(name), Some(own)),
             // The consumer may have used the business key before.
@@ -206,8 +215,7 @@ impl InboxLookupKeys {
         } else if row_key.is_unique || writer == self.identity {
             Some(InboxMatch::SameMessage { key, at, row })
         } else {
-            let by = writer.rsplit_once('#').unwrap_or_default().0.to_owned();
-            is_its_key.then_some(InboxMatch::OtherMessage { key, at, by, row })
+            is_its_key.then_some(InboxMatch::OtherMessage { key, at, by: id_in(&writer), row })
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::tables::{
     marker::{self, CommittedMarker},
 };
 
-/// The committed markers of a producer group in a time span. `txn-relay compare` uses it.
+/// The committed markers of a producer group in a time span. `mq outbox compare` uses it.
 #[derive(Clone, Debug)]
 pub struct MarkerList {
     /// The markers, sorted by their ids and so by time.

@@ -58,7 +58,7 @@ pub enum SwitchTopicError {
     Database(#[from] DatabaseError),
 }
 
-/// Lists, retries and discards the rows of an outbox, as the subcommands of `txn-relay` do. It is safe while relays run.
+/// Lists, retries and discards the rows of an outbox, as `mq outbox` does. It is safe while relays run.
 #[derive(Clone, Debug)]
 pub struct OutboxTable {
     pool: SdkPool,

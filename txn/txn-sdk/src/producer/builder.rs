@@ -2,11 +2,12 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::join_all};
 use mq_client::{
     CheckResponse, ClientError, OpenTransactionCountFn, Producer, SecurityOptions, Supervisor, TransactionCheck,
     Verdict,
 };
+use mq_protocol::body::{RelayQuery, RelayReport};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
@@ -14,12 +15,12 @@ use super::{
     Checker, TxnProducer,
     custom_checker::{CheckRequest, CustomChecker},
     half::{ProducerParts, ProducerState},
-    relay::{OutboxRelay, RelayHandle},
+    relay::{DatabaseReporter, OutboxRelay, RelayHandle},
     shards::{self, Shard, ShardedChecker},
     transport::wrap_client,
     watcher::{MarkerWatcher, WatchList},
 };
-use crate::database::{Database, DatabaseError};
+use crate::database::{Database, DatabaseError, SdkPool};
 use crate::failpoints::{reach, reach_soon};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY};
 use crate::marker::{MarkerOptions, MarkerStore};
@@ -56,7 +57,7 @@ pub enum BuildError {
     /// Two shards have one id, so a checkback could look for a marker in the wrong one.
     #[error(
         "the shards {first} and {second} have the same id in checkback_database: list each database once, and run \
-         `txn-relay new-identity` on a shard that began as a copy"
+         `mq outbox new-identity` on a shard that began as a copy"
     )]
     DuplicateDatabase {
         /// The index of one shard.
@@ -103,6 +104,8 @@ struct ShardSource<V, R> {
     /// Responds to the shard's checkbacks. Unlike `checker`, it may consult the other shards.
     responder: R,
     database_id: Option<DatabaseId>,
+    /// `None`: the producer has no database.
+    pool: Option<SdkPool>,
 }
 
 impl TxnProducerBuilder<NoChecker> {
@@ -205,7 +208,8 @@ impl<S> TxnProducerBuilder<S> {
         let supervisor = Supervisor::default();
         let mut routes = Vec::new();
         let mut shards = Vec::new();
-        for ShardSource { checker, responder, database_id } in sources {
+        let mut reporters = Vec::new();
+        for (index, ShardSource { checker, responder, database_id, pool }) in sources.into_iter().enumerate() {
             let parts = ProducerParts {
                 topics: self.topics.iter().cloned().collect(),
                 counters: counters.clone(),
@@ -217,6 +221,9 @@ impl<S> TxnProducerBuilder<S> {
                 send_timeout: self.send_timeout,
                 stopped: CancellationToken::new(),
             };
+            if let (Some(id), Some(pool), Some(relay)) = (database_id, pool, parts.relay.clone()) {
+                reporters.push(DatabaseReporter { name: format!("{}-{index}", self.group), id, pool, relay });
+            }
             routes.push((database_id, responder, parts.watched.clone()));
             shards.push((checker, parts));
         }
@@ -225,6 +232,12 @@ impl<S> TxnProducerBuilder<S> {
             // A checkback for an unknown database goes to the first shard, which logs the mismatch.
             let (_, responder, watched) = routes.iter().find(|(id, ..)| *id == named).unwrap_or(&routes[0]);
             respond(responder.clone(), counters.clone(), watched.clone(), half)
+        };
+        let reporters: Arc<[DatabaseReporter]> = reporters.into();
+        let report = {
+            let reporters = reporters.clone();
+            let group = self.group.clone();
+            move |query| report(reporters.clone(), group.clone(), query)
         };
         let builder = Producer::builder(self.name_servers)
             .client_options(|options| options.security = self.security)
@@ -235,8 +248,10 @@ impl<S> TxnProducerBuilder<S> {
             .options(|options| options.open_transactions = Some(OpenTransactionCountFn::new(move || running.len())))
             .checker(route);
         // The relay also publishes the rows that other services of the group have written, to any topic.
-        let builder = if self.uses_outbox { builder.all_brokers() } else { builder };
+        let builder = if self.uses_outbox { builder.all_brokers().relay(report) } else { builder };
         let producer = builder.build().await.map_err(Box::new)?;
+        let ids = reporters.iter().map(|reporter| reporter.id.to_string());
+        join_all(Vec::from_iter(ids.map(|id| producer.declare_database(id).boxed()))).await;
         let state = |parts| Arc::new(ProducerState::new(wrap_client(producer.clone()), parts));
         Ok(shards.into_iter().map(|(checker, parts)| Shard { shared: state(parts), checker }).collect())
     }
@@ -273,7 +288,7 @@ impl<D: Database> TxnProducerBuilder<D> {
     ///
     /// The calls stay the same, and order keys and delays work. The costs are:
     /// * The body goes through the database.
-    /// * A broker's rejection comes after the commit. The row then waits for `txn-relay retry` or `txn-relay discard`.
+    /// * A broker's rejection comes after the commit. The row then waits for `mq outbox retry` or `mq outbox discard`.
     /// * Sets, `max_checks`, `born_at` and flags fail with [`TxnError::NotInOutbox`](crate::TxnError::NotInOutbox).
     ///
     /// All producers of a group that order a topic must use the same mode.
@@ -309,12 +324,24 @@ impl<D: Database> TxnProducerBuilder<D> {
         let mut sources = Vec::new();
         for (index, markers) in stores.iter().enumerate() {
             let responder = ShardedChecker::new(stores.clone(), index);
-            sources.push(ShardSource { checker: markers.clone(), responder, database_id: Some(markers.database_id()) });
+            let database_id = Some(markers.database_id());
+            sources.push(ShardSource {
+                checker: markers.clone(),
+                responder,
+                database_id,
+                pool: Some(markers.pool().clone()),
+            });
         }
         let shards = self.connect::<MarkerStore, ShardedChecker>(sources).await?;
         shards.iter().for_each(spawn_tasks);
         Ok(TxnProducer::from_shards(shards))
     }
+}
+
+/// Reports no inbox, because a Rust consumer reports its own.
+async fn report(shards: Arc<[DatabaseReporter]>, group: String, query: RelayQuery) -> RelayReport {
+    let reports = Vec::from_iter(shards.iter().map(|shard| shard.report(&group, &query).boxed()));
+    RelayReport { databases: join_all(reports).await }
 }
 
 fn spawn_tasks(Shard { shared, checker }: &Shard<MarkerStore>) {
@@ -361,7 +388,7 @@ impl TxnProducerBuilder<CustomChecker> {
     pub async fn build(self) -> Result<TxnProducer<CustomChecker>, BuildError> {
         self.check()?;
         let checker = self.sources[0].clone();
-        let source = ShardSource { checker: checker.clone(), responder: checker, database_id: None };
+        let source = ShardSource { checker: checker.clone(), responder: checker, database_id: None, pool: None };
         Ok(TxnProducer::from_shards(self.connect(vec![source]).await?))
     }
 }

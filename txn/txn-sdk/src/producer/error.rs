@@ -158,7 +158,7 @@ pub enum TxnError {
     /// The group orders this topic through the outbox, so a half message could overtake a waiting row of its key.
     #[error(
         "the producer group orders topic {topic} through the outbox, so a half message could overtake a waiting row: build \
-         the producer with .outbox(), or stop the outbox's writers and run `txn-relay switch-topic`"
+         the producer with .outbox(), or stop the outbox's writers and run `mq outbox switch-topic`"
     )]
     TopicUsesOutbox {
         /// The topic of the message.

@@ -27,7 +27,7 @@ use crate::metrics::MetricSample;
 use crate::tables::{lease::OutboxBacklog, marker::MarkerGroupAndTopic};
 pub(crate) use builder::{DEFAULT_SEND_TIMEOUT, respond};
 pub(crate) use half::{ProducerParts, ProducerState};
-pub(crate) use relay::{OutboxRelay, RelayHandle};
+pub(crate) use relay::{DatabaseReporter, OutboxRelay, RelayHandle};
 use shards::Shard;
 pub(crate) use shards::confirm_rollback_in_copies;
 pub(crate) use transport::wrap_client;

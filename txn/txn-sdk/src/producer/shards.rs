@@ -49,7 +49,7 @@ impl Checker for ShardedChecker {
 }
 
 /// Runs the marker checks in the copies of a database, and returns a rollback only if all of them do. A copy keeps the
-/// original's id until `txn-relay new-identity` runs, so a transaction with that id may have committed in the copy.
+/// original's id until `mq outbox new-identity` runs, so a transaction with that id may have committed in the copy.
 pub(crate) async fn confirm_rollback_in_copies(checks: Vec<BoxFuture<'_, CheckResponse>>) -> CheckResponse {
     for check in checks {
         let response = check.await;

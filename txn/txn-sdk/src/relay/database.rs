@@ -72,7 +72,7 @@ impl DatabaseTask {
             if !std::mem::replace(&mut is_advice_logged, true) {
                 tracing::warn!(
                     "the checkback_* tables are missing or too old, and the relay waits for them: run the service's migrations \
-                     with the SQL of `txn-relay schema {}`, or start the relay with --create-tables",
+                     with the SQL of `mq outbox schema {}`, or start the relay with --create-tables",
                     self.pool.engine().name()
                 );
             }
@@ -120,7 +120,7 @@ impl DatabaseTask {
         self.pool.discard_connections();
     }
 
-    /// Serves the database until the relay stops, or until `txn-relay new-identity` has changed the database's id.
+    /// Serves the database until the relay stops, or until `mq outbox new-identity` has changed the database's id.
     async fn serve(&self, stores: &[MarkerStore]) {
         let id = stores[0].database_id();
         let stopped = self.stopped.child_token();

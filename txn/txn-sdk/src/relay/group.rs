@@ -21,6 +21,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
+use super::report::report;
 use super::table::{DatabaseEntry, DatabaseTable};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId};
 use crate::marker::MarkerStore;
@@ -73,12 +74,15 @@ impl GroupClient {
         loop {
             let GroupOptions { name_servers, security, supervisor, tasks } = self.options.clone();
             let group = Arc::downgrade(&self);
+            let table = self.table.clone();
+            let name = self.name.clone();
             let builder = Producer::builder(name_servers)
                 .client_options(|options| options.security = security)
                 .client_options(|options| options.supervisor = Some(supervisor))
                 .options(|options| options.open_transactions = Some(OpenTransactionCountFn::new(move || tasks.len())))
                 .group(self.name.clone())
                 .all_brokers()
+                .relay(move |query| report(table.clone(), name.clone(), query))
                 .checker(move |check| Self::respond(group.clone(), check));
             match builder.build().await {
                 Ok(producer) => return drop(self.producer.set(producer)),

@@ -5,6 +5,7 @@
 
 mod database;
 mod group;
+mod report;
 mod table;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -62,6 +63,8 @@ pub struct RelayDatabaseOptions {
 pub struct RelayDatabase {
     pool: SdkPool,
     options: RelayDatabaseOptions,
+    /// Its name for operators who do not know the relay's configuration.
+    reported_name: String,
     on_outage: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -77,7 +80,18 @@ impl RelayDatabase {
         }
         options.groups.sort();
         options.groups.dedup();
-        Ok(Self { pool: SdkPool::new(database)?, options, on_outage: Box::new(|| ()) })
+        Ok(Self {
+            pool: SdkPool::new(database)?,
+            reported_name: options.name.clone(),
+            options,
+            on_outage: Box::new(|| ()),
+        })
+    }
+
+    /// Sets the name that `mq explain` and the console show, such as `db1/shop`. The default is its [name](RelayDatabaseOptions::name).
+    #[must_use]
+    pub fn reported_as(self, name: impl Into<String>) -> Self {
+        Self { reported_name: name.into(), ..self }
     }
 
     /// Calls `callback` before the relay reconnects to a server that is unreachable or read-only. It can point the pool at
@@ -102,7 +116,7 @@ pub struct RelayDatabaseStatus {
 }
 
 /// Publishes the rows that services insert into `checkback_outbox`, once each and in commit order. It also deletes old marker
-/// and inbox rows. The program `txn-relay` runs one. Several relays of a group may run side by side, and one of them leads.
+/// and inbox rows. `mq relay` runs one. Several relays of a group may run side by side, and one of them leads.
 pub struct TxnRelay {
     table: Arc<DatabaseTable>,
     groups: BTreeMap<String, Arc<GroupClient>>,
@@ -140,7 +154,7 @@ impl TxnRelay {
     /// [`TxnRelay::is_registered`].
     pub fn start_all(options: RelayOptions, databases: Vec<RelayDatabase>) -> Result<Self, BuildError> {
         let RelayOptions { name_servers, security, max_connections } = options;
-        let entries = databases.iter().map(|database| DatabaseEntry::new(&database.options));
+        let entries = databases.iter().map(|database| DatabaseEntry::new(&database.options, &database.reported_name));
         let table = Arc::new(DatabaseTable::new(entries.collect()));
         let supervisor = Supervisor::default();
         let tasks = TaskTracker::new();
@@ -158,7 +172,7 @@ impl TxnRelay {
         }
         let connections = max_connections.unwrap_or(databases.len() + SPARE_CONNECTIONS);
         let limit = ConnectionLimit::new(connections, databases.len());
-        for (index, RelayDatabase { pool, options, on_outage }) in databases.into_iter().enumerate() {
+        for (index, RelayDatabase { pool, options, on_outage, .. }) in databases.into_iter().enumerate() {
             // A span of this level names the database at every log level.
             let span = tracing::error_span!("relay", database = %options.name);
             let task = DatabaseTask {

@@ -8,10 +8,10 @@ use super::RelayDatabaseOptions;
 use crate::id::DatabaseId;
 use crate::marker::MarkerStore;
 use crate::metrics::CleanupLag;
-use crate::producer::RelayHandle;
+use crate::producer::{DatabaseReporter, RelayHandle};
 
 const DUPLICATE_ID: &str = "another database of this relay has the same id, so the rows of one or both wait: list each \
-    database once, and run `txn-relay new-identity` on a shard that began as a copy";
+    database once, and run `mq outbox new-identity` on a shard that began as a copy";
 
 pub(super) enum Health {
     Opening,
@@ -25,6 +25,7 @@ pub(super) enum Health {
 
 pub(super) struct DatabaseEntry {
     pub(super) name: String,
+    pub(super) reported_name: String,
     pub(super) groups: Vec<String>,
     /// `None`: it has not been opened yet.
     pub(super) id: Option<DatabaseId>,
@@ -37,9 +38,10 @@ pub(super) struct DatabaseEntry {
 }
 
 impl DatabaseEntry {
-    pub(super) fn new(options: &RelayDatabaseOptions) -> Self {
+    pub(super) fn new(options: &RelayDatabaseOptions, reported_name: &str) -> Self {
         Self {
             name: options.name.clone(),
+            reported_name: reported_name.to_owned(),
             groups: options.groups.clone(),
             id: None,
             is_duplicate: false,
@@ -56,6 +58,12 @@ impl DatabaseEntry {
             Health::Unavailable(error) | Health::OpenFailed(error) | Health::Failed(error) => Some(error.as_str()),
             Health::Usable => self.is_duplicate.then_some(DUPLICATE_ID),
         }
+    }
+
+    /// `None`: the database has not been opened yet.
+    pub(super) fn reporter(&self) -> Option<DatabaseReporter> {
+        let pool = self.markers.values().next()?.pool().clone();
+        Some(DatabaseReporter { name: self.reported_name.clone(), id: self.id?, pool, relay: self.relay.clone() })
     }
 
     /// `None`: the database is not open, is down, has a duplicate id, or lacks the group. Checkbacks that waited for a database that

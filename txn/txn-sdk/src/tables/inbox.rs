@@ -77,8 +77,15 @@ pub(crate) async fn probe_key(tx: &mut dyn SqlExecutor, key: &[u8]) -> Result<bo
 
 /// Reads the rows that have the key or the earlier key of a message.
 pub(crate) async fn select(tx: &mut dyn SqlExecutor, of: InboxInsert<'_>) -> Result<Vec<InboxRow>, DatabaseError> {
-    let query = Query::new("select_inbox_rows").bind("row_key", of.key);
-    let rows = query.bind("earlier_key", of.earlier_key.unwrap_or(of.key)).run(tx).await?.rows;
+    select_keys(tx, of.key, of.earlier_key.unwrap_or(of.key)).await
+}
+
+pub(crate) async fn select_keys(
+    tx: &mut dyn SqlExecutor,
+    key: &[u8],
+    other: &[u8],
+) -> Result<Vec<InboxRow>, DatabaseError> {
+    let rows = Query::new("select_inbox_rows").bind("row_key", key).bind("earlier_key", other).run(tx).await?.rows;
     let read = |row: SqlRow| {
         Ok(InboxRow {
             key: row.bytes("row_key")?,
@@ -128,6 +135,36 @@ pub(crate) async fn list_subscriptions(
         subscriptions.push(SubscriptionId(id));
         last = id - 1;
     }
+}
+
+pub(crate) async fn has_rows(
+    tx: &mut dyn SqlExecutor,
+    SubscriptionId(id): SubscriptionId,
+) -> Result<bool, DatabaseError> {
+    Ok(!Query::new("select_last_subscription").bind("first", id).bind("last", id).run(tx).await?.rows.is_empty())
+}
+
+pub(crate) struct IdentitySearchResult {
+    pub(crate) rows_with_business_keys: u64,
+    /// The time of the row that the message has written.
+    pub(crate) created: Option<UnixMillis>,
+}
+
+/// Looks for a message's row under a business key, among the first `limit` rows from `since` on.
+pub(crate) async fn find_identity(
+    tx: &mut dyn SqlExecutor,
+    SubscriptionId(id): SubscriptionId,
+    identity: &str,
+    since: UnixMillis,
+    limit: u64,
+) -> Result<IdentitySearchResult, DatabaseError> {
+    let query = Query::new("find_inbox_identity").bind("subscription_id", id).bind("message_id", identity.as_bytes());
+    let rows = query.bind("start", since.0).bind("limit", limit as i64).run(tx).await?.rows;
+    let number = |column| rows.first().map_or(Ok(None), |row| row.optional_number(column));
+    Ok(IdentitySearchResult {
+        rows_with_business_keys: number("keyed")?.unwrap_or(0).unsigned_abs(),
+        created: number("found_ms")?.map(UnixMillis),
+    })
 }
 
 pub(crate) struct InboxTimes {

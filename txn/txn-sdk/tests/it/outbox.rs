@@ -194,7 +194,7 @@ async fn outbox_takes_no_order_key_for_a_direct_topic_until_it_is_switched<D: Ca
     assert!(error.starts_with("RolledBack") && error.contains("topic_is_not_direct"), "{error}");
     let mut tx = pool.begin_as_caller().await;
     let error = tx.run(ordered_insert(engine, "a", "rejected").leak()).await.unwrap_err();
-    assert!(error.contains("topic_is_not_direct") || error.contains("txn-relay switch-topic"), "{error}");
+    assert!(error.contains("topic_is_not_direct") || error.contains("mq outbox switch-topic"), "{error}");
     tx.end(TransactionEnd::Rollback).await.unwrap();
     pay(&with_outbox, plain("plain")).await.unwrap();
 

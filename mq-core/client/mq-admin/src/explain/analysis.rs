@@ -1,10 +1,13 @@
 //! Makes a timeline from the facts, and finds the likely cause of each missing step. Pure.
 
+mod coverage;
 mod deliveries;
+mod outbox;
 #[cfg(test)]
 mod tests;
 mod transactions;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mq_client::{TraceRecord, Verdict};
@@ -12,16 +15,23 @@ use mq_protocol::ids::UnixMillis;
 
 use super::facts::{DelayedMessageFacts, MessageKeyFacts, SendCause};
 use super::{Explanation, MissingStep, PendingStep, Remedy, Stage, StepDetail, StepSource, TimelineStep};
-
-/// How many topics are named if nothing was found.
-const MAX_LISTED_TOPICS: usize = 5;
+use crate::shell;
 
 /// How long after its time a delayed message may come. Brokers deliver such messages once a second.
 const MAX_DELIVERY_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) fn analyze(facts: &MessageKeyFacts) -> Explanation {
-    let mut builder =
-        ExplanationBuilder { facts, now: facts.now, steps: Vec::new(), waiting: Vec::new(), missing: Vec::new() };
+    let mut builder = ExplanationBuilder {
+        facts,
+        now: facts.now,
+        steps: Vec::new(),
+        waiting: Vec::new(),
+        missing: Vec::new(),
+        unconfirmed_groups: BTreeMap::new(),
+    };
+    for (database, row) in facts.relays.rows() {
+        builder.outbox_row(database, row);
+    }
     for transaction in &facts.transactions {
         let identity = (&transaction.id, &transaction.topic, transaction.fingerprint);
         let visible = facts.messages.iter().find(|one| (&one.id, &one.topic, one.fingerprint) == identity);
@@ -58,6 +68,8 @@ pub(super) fn analyze(facts: &MessageKeyFacts) -> Explanation {
     // The sort must be stable, so that a step without a time of its own stays after the step that led to it.
     builder.steps.sort_by_key(|step| step.at);
     Explanation {
+        searched: coverage::searched(facts),
+        unsearched: coverage::unsearched(facts, &builder.unconfirmed_groups),
         key: facts.key.clone(),
         topics: facts.topics_of_messages(),
         tags: facts.messages.iter().filter_map(|one| Some((one.id.clone(), one.tag.clone()?))).collect(),
@@ -85,6 +97,8 @@ struct ExplanationBuilder<'f> {
     steps: Vec<TimelineStep>,
     waiting: Vec<PendingStep>,
     missing: Vec<MissingStep>,
+    /// The groups that may have skipped a message, each with the reason why the relays could not search its inbox.
+    unconfirmed_groups: BTreeMap<String, Option<String>>,
 }
 
 impl ExplanationBuilder<'_> {
@@ -193,13 +207,10 @@ impl ExplanationBuilder<'_> {
     }
 
     fn nothing_found(&mut self, facts: &MessageKeyFacts) {
-        let mut topics = facts.topics.iter().take(MAX_LISTED_TOPICS).cloned().collect::<Vec<_>>().join(", ");
-        if facts.topics.len() > MAX_LISTED_TOPICS {
-            topics.push_str(&format!(" and {} more", facts.topics.len() - MAX_LISTED_TOPICS));
-        }
+        let topics = coverage::list(&facts.topics);
         let why = format!(
             "no half message and no message of {} has the key. Only a whole key is found, not a shortened one. If the \
-             key is whole, its message was never sent, waits in an outbox, lacks this key (KEYS), or has expired. \
+             key is whole, its message was never sent, waits in an outbox without a relay, lacks this key (KEYS), or has expired. \
              It may also have been lost in a restore, or be on a removed broker, or in a topic on which your \
              user lacks the permission Get",
             if topics.is_empty() { "any topic" } else { topics.as_str() }
@@ -213,7 +224,7 @@ impl ExplanationBuilder<'_> {
 }
 
 fn outbox_hint(key: &str) -> String {
-    format!("`txn-relay list --key {key} --database URL` shows it")
+    format!("`mq outbox list {} --database URL` shows it", shell::option("key", key))
 }
 
 /// Returns the stage that a message reaches by being sent.

@@ -2,11 +2,14 @@
 //! producer group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 use mq_client::{ClientError, ReceivedMessage, TRACE_TOPIC, TraceRecord};
 use mq_protocol::body::{
-    ConsumeType, ConsumerConnections, MessageModel, MessageQueue, PoppedMessageQuery, Subscription, TxnDetails,
-    TxnSelector, TxnState,
+    ConsumeType, ConsumerConnections, InboxStatus, MessageModel, MessageQueue, PoppedMessageQuery, PoppedMessageState,
+    RelayQuery, Subscription, TxnDetails, TxnSelector, TxnState,
 };
 use mq_protocol::cluster::ClusterView;
 use mq_protocol::codes::response;
@@ -20,10 +23,12 @@ use super::facts::{
     ArchivedOutcome, DelayedMessageFacts, GroupFacts, MessageFacts, MessageKeyFacts, RetryFacts, RetryState, SendCause,
     TransactionFacts,
 };
-use crate::messages::SearchStart;
+use crate::messages::{MAX_RESULTS, SearchStart};
 use crate::resend::retry_topics;
-use crate::{Admin, GroupProgress, Master, RuntimeStats};
+use crate::{Admin, GroupProgress, Master, RelaySurvey, RuntimeStats};
 
+/// The time for all searches of inboxes by relays. A database that hangs takes seconds for each message and group.
+const MAX_INBOX_SEARCH_MS: u64 = 10_000;
 /// Topics in which messages wait for delivery to their own topic.
 const DELAY_TOPICS: [&str; 2] = [topic::TIMER, topic::SCHEDULE];
 
@@ -37,6 +42,14 @@ pub(super) async fn collect(
 ) -> Result<MessageKeyFacts, ClientError> {
     let mut collector = FactCollector::new(admin, key, wanted).await?;
     collector.start.all_brokers = since;
+    // A relay stores its half message before it deletes the row. So in this order, one of the two searches finds the message.
+    collector.relays = Box::pin(admin.survey_relays(&collector.masters, &RelayQuery::Key(key.to_owned()))).await?;
+    for outbox in &mut collector.relays.outboxes {
+        outbox
+            .database
+            .rows
+            .retain(|row| wanted.is_none_or(|topic| topic == row.topic) && row.created_at.max(UnixMillis(0)) >= since);
+    }
     let error = match key_facts(&collector).await {
         Err(ClientError::Call(error)) if !collector.local_starts.is_empty() && !error.is_denied() => error,
         facts => return facts,
@@ -91,6 +104,9 @@ async fn key_facts(collector: &FactCollector<'_>) -> Result<MessageKeyFacts, Cli
         has_several_brokers: collector.masters.len() > 1,
         brokers_without_master: admin.brokers_without_master().await?,
         archive_error: None,
+        truncated_topics: collector.truncated_topics.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        has_start_time: collector.start.all_brokers > UnixMillis(0),
+        relays: collector.relays.clone(),
         transactions,
         messages,
         delayed: waiting.into_iter().filter(|one| !topic::is_retry(&one.topic)).collect(),
@@ -121,10 +137,10 @@ struct FactCollector<'a> {
     /// The brokers that have removed a part of their log before it was archived.
     brokers_with_gaps: BTreeSet<String>,
     start: SearchStart,
+    relays: RelaySurvey,
+    inbox_search_ms: AtomicU64,
+    truncated_topics: Mutex<BTreeSet<String>>,
 }
-
-/// When a message was popped, if it is not acknowledged yet, and when it is delivered again.
-type PopLease = Option<(UnixMillis, Option<UnixMillis>)>;
 
 /// The state of a group in a topic, which is fetched once for all messages.
 struct GroupTopicSnapshot {
@@ -161,6 +177,9 @@ impl<'a> FactCollector<'a> {
             local_starts,
             brokers_with_gaps,
             start: SearchStart::default(),
+            relays: RelaySurvey::default(),
+            inbox_search_ms: AtomicU64::new(0),
+            truncated_topics: Mutex::default(),
         })
     }
 
@@ -180,7 +199,13 @@ impl<'a> FactCollector<'a> {
     }
 
     async fn search(&self, topic: &str, key: &str, unique: bool) -> Result<Vec<ReceivedMessage>, ClientError> {
-        self.admin.messages_by_key_since(topic, key, unique, &self.start).await
+        let found = self.admin.messages_by_key_since(topic, key, unique, &self.start).await?;
+        let count_on =
+            |master: &Master| found.iter().filter(|message| message.queue.broker_name == master.name).count();
+        if !unique && self.masters.iter().any(|master| count_on(master) >= MAX_RESULTS) {
+            self.truncated_topics.lock().unwrap_or_else(PoisonError::into_inner).insert(topic.to_owned());
+        }
+        Ok(found)
     }
 
     /// Finds the delayed messages of the key, and its visible messages in these topics.
@@ -207,7 +232,9 @@ impl<'a> FactCollector<'a> {
                     continue;
                 }
                 // A message that waits for longer than the timer wheel covers is stored again for each round.
-                let is_known = |one: &DelayedMessageFacts| is_delay_of(one, &message) && one.topic == topic;
+                let is_known = |one: &DelayedMessageFacts| {
+                    is_delay_of(one, &message) && one.topic == topic && one.number == message.reconsume_times + 1
+                };
                 if message.property(name::TIMER_ROLL_TIMES).is_some() && waiting.iter().any(is_known) {
                     continue;
                 }
@@ -245,7 +272,10 @@ impl<'a> FactCollector<'a> {
     /// Returns when a message is due. A timer's message has the time in a property. With a delay level it is the tags
     /// code of the queue entry.
     async fn due(&self, message: &ReceivedMessage) -> Result<Option<UnixMillis>, ClientError> {
-        if let Some(due) = message.property(name::TIMER_OUT_MS).and_then(|due| due.parse().ok()) {
+        // The retry of a timer's message still has the property, with the time of its first delivery.
+        if *message.topic == *topic::TIMER
+            && let Some(due) = message.property(name::TIMER_OUT_MS).and_then(|due| due.parse().ok())
+        {
             return Ok(Some(UnixMillis(due)));
         }
         // The archive has no queue entries.
@@ -498,10 +528,13 @@ impl<'a> FactCollector<'a> {
             let copies = self.copies(&topic, message).await?;
             for copy in &copies {
                 let passed = self.committed(group, &copy.queue).await?.is_some_and(|next| next > copy.queue_offset.0);
-                let done = passed && self.popped(group, copy).await?.flatten().is_none();
+                let popped =
+                    if passed { self.popped(group, copy).await?.unwrap_or_default() } else { Default::default() };
+                let done = passed && popped.popped_at.is_none();
                 let state = if done { RetryState::Done } else { RetryState::Ready };
                 retries.push(RetryFacts { at: copy.store_timestamp, number: copy.reconsume_times + 1, state });
                 errors.push((copy.store_timestamp, copy.property(name::HANDLER_ERROR).map(str::to_owned)));
+                errors.extend(error_of_pop(&popped));
             }
             // A finished wait has produced a copy for the same try. A message that an operator sends again never
             // waits.
@@ -523,26 +556,46 @@ impl<'a> FactCollector<'a> {
         errors.extend(
             dead.iter().map(|copy| (copy.store_timestamp, copy.property(name::HANDLER_ERROR).map(str::to_owned))),
         );
+        errors.extend(popped.as_ref().and_then(error_of_pop));
+        // The inbox is read after the position, so that a message before the position has its row.
+        let committed = self.committed(group, &message.queue).await?;
+        let mut inbox = Ok(None);
+        if let Some(master) = self.master_of(message) {
+            inbox = Ok(self.admin.group_inbox(master, group, &state.members, message).await);
+        }
+        let is_inbox_relayed = inbox == Ok(None);
+        if is_inbox_relayed {
+            inbox = Box::pin(self.relayed_inbox(group, message)).await;
+        }
         Ok(GroupFacts {
             group: group.to_owned(),
             consumers: clients.map(|client| &client.client_id).collect::<BTreeSet<_>>().len(),
             broadcast: state.members.iter().any(|members| members.message_model == MessageModel::Broadcasting),
             throttle: state.throttles.get(&message.queue.broker_name).copied().unwrap_or_default(),
-            popped: popped.flatten(),
+            popped: popped.as_ref().and_then(|state| Some((UnixMillis(state.popped_at?), state.until.map(UnixMillis)))),
             acks_unknown: popped.is_none()
                 && state.members.iter().any(|members| members.consume_type == ConsumeType::ConsumePop),
             excluded_by: state.excluding_filters(message),
             differing_filters: state.differing_filters(&message.topic),
-            committed: self.committed(group, &message.queue).await?,
+            committed,
             delivered_offset: state.delivered_offset(&message.queue),
             retries,
             dead_at: dead.last().map(|copy| copy.store_timestamp),
             error: errors.into_iter().max_by_key(|(at, _)| *at).and_then(|(_, error)| error),
-            inbox: match self.master_of(message) {
-                Some(master) => self.admin.group_inbox(master, group, &state.members, message).await,
-                None => None,
-            },
+            inbox_error: inbox.as_ref().err().cloned(),
+            inbox: inbox.unwrap_or_default(),
+            is_inbox_relayed,
         })
+    }
+
+    async fn relayed_inbox(&self, group: &str, message: &ReceivedMessage) -> Result<Option<InboxStatus>, String> {
+        if self.inbox_search_ms.load(Relaxed) > MAX_INBOX_SEARCH_MS {
+            return Err("the relays have been too slow for further searches".to_owned());
+        }
+        let start = Instant::now();
+        let status = self.admin.relayed_inbox(&self.relays, group, message).await;
+        self.inbox_search_ms.fetch_add(start.elapsed().as_millis() as u64, Relaxed);
+        status
     }
 
     /// Finds the copies of a message in a topic. Other messages may have the same id.
@@ -552,8 +605,8 @@ impl<'a> FactCollector<'a> {
         Ok(copies)
     }
 
-    /// Returns when the group popped the message. `None`: the broker does not report it.
-    async fn popped(&self, group: &str, message: &ReceivedMessage) -> Result<Option<PopLease>, ClientError> {
+    /// Returns whether the group holds the message from a pop. `None`: the broker does not report it.
+    async fn popped(&self, group: &str, message: &ReceivedMessage) -> Result<Option<PoppedMessageState>, ClientError> {
         let Some(master) = self.master_of(message) else { return Ok(None) };
         let query = PoppedMessageQuery {
             group: group.to_owned(),
@@ -561,8 +614,7 @@ impl<'a> FactCollector<'a> {
             queue_id: message.queue.queue_id,
             offset: message.queue_offset.0,
         };
-        let popped = none_if_rejected(self.admin.popped(master, &query).await)?;
-        Ok(popped.map(|popped| popped.popped_at.map(|at| (UnixMillis(at), popped.until.map(UnixMillis)))))
+        none_if_rejected(self.admin.popped(master, &query).await)
     }
 
     /// Returns the group's committed offset. `None` if the topic has no route.
@@ -605,6 +657,11 @@ impl GroupTopicSnapshot {
         let progress = self.progress.queues.iter().find(|progress| progress.queue == *queue);
         progress.map_or(0, |progress| progress.committed.0 + progress.in_flight - progress.popped)
     }
+}
+
+/// Returns the error of a delivery that is not acknowledged yet, with its time.
+fn error_of_pop(state: &PoppedMessageState) -> Option<(UnixMillis, Option<String>)> {
+    Some((UnixMillis(state.popped_at?), Some(state.error.clone()?)))
 }
 
 fn is_delay_of(delayed: &DelayedMessageFacts, message: &ReceivedMessage) -> bool {

@@ -9,6 +9,8 @@ use mq_protocol::ids::UnixMillis;
 use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::transaction::TxnEvent;
 
+use crate::RelaySurvey;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct MessageKeyFacts {
     pub(super) key: String,
@@ -23,6 +25,12 @@ pub(super) struct MessageKeyFacts {
     pub(super) brokers_without_master: Vec<String>,
     /// Why the archive could not be searched. The facts are then those of the brokers' disks.
     pub(super) archive_error: Option<String>,
+    /// The topics in which a search has returned as many messages as it can.
+    pub(super) truncated_topics: BTreeSet<String>,
+    /// True if the search has left out older messages on purpose.
+    pub(super) has_start_time: bool,
+    /// The rows of the key in the relays' outboxes.
+    pub(super) relays: RelaySurvey,
     pub(super) transactions: Vec<TransactionFacts>,
     pub(super) messages: Vec<MessageFacts>,
     /// Messages that wait for their delivery time.
@@ -36,7 +44,8 @@ impl MessageKeyFacts {
         let half_messages = self.transactions.iter().map(|half| (&half.id, &half.topic));
         let delayed = self.delayed.iter().map(|message| (&message.id, &message.topic));
         let visible = self.messages.iter().map(|message| (&message.id, &message.topic));
-        half_messages.chain(delayed).chain(visible).map(|(id, topic)| (id.clone(), topic.clone())).collect()
+        let rows = self.relays.rows().into_iter().map(|(_, row)| (&row.message_id, &row.topic));
+        rows.chain(half_messages).chain(delayed).chain(visible).map(|(id, topic)| (id.clone(), topic.clone())).collect()
     }
 
     pub(super) fn traces_of(&self, id: &str) -> &[TraceRecord] {
@@ -148,8 +157,12 @@ pub(super) struct GroupFacts {
     pub(super) dead_at: Option<UnixMillis>,
     /// The handler's last error, if its client sends it.
     pub(super) error: Option<String>,
-    /// The response of a connected member's inbox. `None`: no member has an inbox, or none responds.
+    /// What a connected member or a relay has found in the group's inbox. `None`: nobody reports an inbox.
     pub(super) inbox: Option<InboxStatus>,
+    /// True if a relay has reported `inbox`.
+    pub(super) is_inbox_relayed: bool,
+    /// Why the relays could not search the inbox.
+    pub(super) inbox_error: Option<String>,
 }
 
 impl GroupFacts {

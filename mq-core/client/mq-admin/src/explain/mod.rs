@@ -1,8 +1,8 @@
-//! Explains what happened to the messages of a business key. One timeline has half messages, checks, verdicts, visible
+//! Explains what happened to the messages of a business key. One timeline has outbox rows, half messages, checks, verdicts, visible
 //! messages, and each group's deliveries, retries and dead letters. Each missing step has a likely cause.
 //!
-//! `collector` asks the brokers, and through them the inbox of a connected consumer of each group. `analysis` draws
-//! conclusions and does no IO. If no consumer has an inbox, the group's committed position and its traces show whether
+//! `collector` asks the brokers, and through them the relays and a connected consumer of each group. `analysis` draws
+//! conclusions and does no IO. If nobody reports an inbox, the group's committed position and its traces show whether
 //! a message had its effect. Searches by key also cover the archive in object storage.
 
 mod analysis;
@@ -35,6 +35,11 @@ pub struct Explanation {
     pub waiting: Vec<PendingStep>,
     /// Missing events, and their likely causes.
     pub missing: Vec<MissingStep>,
+    /// The topics and outboxes that were searched, in English.
+    pub searched: Vec<String>,
+    /// The places that may have further steps, each with the reason why it was not searched. A broker or an archive that could not
+    /// be searched is a missing step instead.
+    pub unsearched: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -131,6 +136,8 @@ pub enum Remedy {
 pub enum Stage {
     /// What made the producer send the message.
     Cause,
+    /// The row of an outbox that is not published yet.
+    Outbox,
     Half,
     Check,
     /// An action of an operator.
@@ -161,6 +168,8 @@ pub enum StepSource {
     Trace,
     /// A connected consumer, from its database.
     Consumer,
+    /// A connected relay, from its database.
+    Relay,
 }
 
 impl Admin {

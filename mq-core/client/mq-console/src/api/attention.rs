@@ -1,9 +1,11 @@
 //! Decides what needs an operator's attention. It does no IO and reads no clock.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mq_protocol::body::{GroupSummary, HalfMessageRow};
+use mq_admin::{RelaySurvey, RelayedOutbox};
+use mq_protocol::body::{GroupSummary, HalfMessageRow, KnownOutbox, OutboxRowState};
 use mq_protocol::cluster::{BrokerRecord, BrokerState, ClusterView};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -37,6 +39,8 @@ pub(super) struct AttentionInputs {
     pub(super) oldest_half_messages: Vec<(String, HalfMessageRow)>,
     /// The masters whose `fileReservedTime` is 0.
     pub(super) without_retention: Vec<String>,
+    /// The oldest rows of the relays' outboxes.
+    pub(super) relays: RelaySurvey,
     /// Why some of these facts are missing.
     pub(super) errors: Vec<String>,
 }
@@ -46,11 +50,15 @@ pub(crate) struct AttentionItem {
     kind: AttentionKind,
     severity: Severity,
     broker: Option<String>,
-    /// A consumer group, or for `pendingLong` a producer group.
+    /// A consumer group. For `pendingLong`, relays and outboxes, it is a producer group.
     group: Option<String>,
-    /// Messages, percent of the disk, bytes that a replica or the archive lacks, failed reads, or seconds that timers are late.
+    /// The name of a relay's database, or its id if no relay is there to name it.
+    database: Option<String>,
+    /// A key by which `mq explain` finds the message.
+    key: Option<String>,
+    /// Messages, rows, percent of the disk, bytes that a replica or the archive lacks, failed reads, or seconds that timers are late.
     count: Option<u64>,
-    /// The store time of the oldest message that waits.
+    /// The time of the oldest message or row that waits, or the last heartbeat of a missing relay.
     since: Option<i64>,
     detail: Option<String>,
     /// The command that shows more.
@@ -69,7 +77,13 @@ enum AttentionKind {
     Expiring,
     DeadLettersExpiring,
     Parked,
+    RelayMissing,
+    RelayFailing,
+    RivalRelays,
+    RowRejected,
+    GroupUnserved,
     Stuck,
+    RowWaiting,
     DeadLetters,
     NoConsumer,
     Throttled,
@@ -91,27 +105,24 @@ enum Severity {
 
 impl AttentionItem {
     fn new(kind: AttentionKind, command: String) -> Self {
-        use AttentionKind::{
-            ArchiveConflict, ArchiveDamaged, BrokerDown, DeadLettersExpiring, DiskFull, Expiring, NoMaster, Parked,
-            Stuck,
+        use AttentionKind::*;
+        let severity = match kind {
+            NoMaster | BrokerDown | DiskFull | ArchiveConflict | ArchiveDamaged | Expiring | DeadLettersExpiring
+            | Parked | RelayMissing | RelayFailing | RowRejected | GroupUnserved | Stuck => Severity::Critical,
+            _ => Severity::Warning,
         };
-        let severity = if matches!(
+        Self {
             kind,
-            NoMaster
-                | BrokerDown
-                | DiskFull
-                | ArchiveConflict
-                | ArchiveDamaged
-                | Expiring
-                | DeadLettersExpiring
-                | Parked
-                | Stuck
-        ) {
-            Severity::Critical
-        } else {
-            Severity::Warning
-        };
-        Self { kind, severity, broker: None, group: None, count: None, since: None, detail: None, command }
+            severity,
+            broker: None,
+            group: None,
+            database: None,
+            key: None,
+            count: None,
+            since: None,
+            detail: None,
+            command,
+        }
     }
 }
 
@@ -166,6 +177,9 @@ pub(super) fn attention(facts: &AttentionInputs, lines: &CommandLineFactory) -> 
         items.extend(archive_items(nodes, facts.now, lines));
     }
     items.extend(facts.groups.iter().flat_map(|group| group_items(group, facts, lines)));
+    items.extend(relay_items(&facts.relays, lines));
+    items.extend(outbox_items(facts, lines));
+    items.extend(unlisted_backlog_items(facts, lines));
     items.sort_by_key(|item| (item.severity, item.kind, Reverse(item.count)));
     let kinds = items.chunk_by(|one, next| one.kind == next.kind);
     let shown: Vec<AttentionItem> = kinds.flat_map(|same| same.iter().take(MAX_ITEMS_PER_KIND)).cloned().collect();
@@ -268,6 +282,102 @@ fn master_items(master: &NodeStatus, facts: &AttentionInputs, lines: &CommandLin
     items
 }
 
+fn relay_items(relays: &RelaySurvey, lines: &CommandLineFactory) -> Vec<AttentionItem> {
+    let item = |kind, group: &str, database: Option<&String>, detail: String| AttentionItem {
+        group: Some(group.to_owned()),
+        database: database.cloned(),
+        detail: Some(detail),
+        ..AttentionItem::new(kind, lines.admin("relay list").end())
+    };
+    let mut items = Vec::new();
+    for KnownOutbox { outbox, seen_at } in &relays.abandoned {
+        let forget = lines.admin("relay forget").argument(&outbox.group).argument(&outbox.database).end();
+        let missing = item(AttentionKind::RelayMissing, &outbox.group, Some(&outbox.database), forget);
+        items.push(AttentionItem { since: Some(seen_at.0), ..missing });
+    }
+    for (relay, error) in &relays.silent {
+        items.push(item(AttentionKind::RelayFailing, &relay.group, None, format!("{}: {error}", relay.client_id)));
+    }
+    for RelayedOutbox { group, client_id, database } in &relays.outboxes {
+        if let Some(error) = database.error.as_ref().or(database.search_error.as_ref()) {
+            items.push(item(AttentionKind::RelayFailing, group, Some(&database.name), format!("{client_id}: {error}")));
+        }
+    }
+    for leaders in relays.rival_leaders() {
+        let clients = Vec::from_iter(leaders.iter().map(|leader| leader.client_id.as_str())).join(", ");
+        items.push(item(AttentionKind::RivalRelays, &leaders[0].group, Some(&leaders[0].database.name), clients));
+    }
+    items
+}
+
+/// Lists the oldest rejected rows, and the oldest other row of each producer group if it is overdue or has no relay.
+fn outbox_items(facts: &AttentionInputs, lines: &CommandLineFactory) -> Vec<AttentionItem> {
+    let mut items = Vec::new();
+    let mut listed = BTreeSet::new();
+    for (database, row) in facts.relays.rows() {
+        let backlog = database.backlogs.get(&row.group).copied().unwrap_or_default();
+        let waiting_rows = backlog.rows.saturating_sub(backlog.rejected_rows);
+        let (kind, count, reason) = match &row.state {
+            OutboxRowState::Rejected { reason } => (AttentionKind::RowRejected, backlog.rejected_rows, reason.clone()),
+            _ if !listed.insert((&database.id, &row.group)) => continue,
+            _ if facts.relays.is_unserved(database, &row.group) => {
+                (AttentionKind::GroupUnserved, waiting_rows, String::new())
+            }
+            _ if !facts.is_overdue(row.created_at.0) => continue,
+            OutboxRowState::Ready => (AttentionKind::RowWaiting, waiting_rows, String::new()),
+            OutboxRowState::Waiting { reason } => (AttentionKind::RowWaiting, waiting_rows, reason.clone()),
+            OutboxRowState::Blocked { by, .. } => {
+                (AttentionKind::RowWaiting, waiting_rows, format!("it is behind the rejected row {by}"))
+            }
+        };
+        let key = row.keys.split(' ').find(|key| !key.is_empty()).unwrap_or(&row.message_id);
+        let separator = if reason.is_empty() { "" } else { ": " };
+        items.push(AttentionItem {
+            group: Some(row.group.clone()),
+            database: Some(database.name.clone()),
+            key: Some(key.to_owned()),
+            // The relay counts every few seconds, and the row may be newer.
+            count: Some(count.max(1)),
+            since: Some(row.created_at.0),
+            detail: Some(format!("row {} for {}, key {key}{separator}{reason}", row.seq, row.topic)),
+            ..AttentionItem::new(kind, lines.mq("explain").argument(key).end())
+        });
+    }
+    items
+}
+
+/// A relay lists rows from the head of its outbox only. The counts reveal the problems behind a large backlog.
+fn unlisted_backlog_items(facts: &AttentionInputs, lines: &CommandLineFactory) -> Vec<AttentionItem> {
+    let mut items = Vec::new();
+    let mut seen = BTreeSet::new();
+    for RelayedOutbox { database, .. } in &facts.relays.outboxes {
+        for (group, backlog) in database.backlogs.iter().filter(|(group, _)| seen.insert((&database.id, *group))) {
+            let rows = || database.rows.iter().filter(|row| row.group == *group);
+            let item = |kind, count| AttentionItem {
+                group: Some(group.clone()),
+                database: Some(database.name.clone()),
+                count: Some(count),
+                since: Some(facts.now.saturating_sub_unsigned(backlog.oldest_row_age_ms)),
+                ..AttentionItem::new(kind, lines.admin("relay list").end())
+            };
+            if backlog.rejected_rows > 0 && !rows().any(|row| matches!(row.state, OutboxRowState::Rejected { .. })) {
+                items.push(item(AttentionKind::RowRejected, backlog.rejected_rows));
+            }
+            let waiting_rows = backlog.rows.saturating_sub(backlog.rejected_rows);
+            // Without any listed row, the outbox has been emptied since the count.
+            if waiting_rows == 0 || rows().next().is_some() || database.rows.is_empty() {
+                continue;
+            }
+            if facts.relays.is_unserved(database, group) {
+                items.push(item(AttentionKind::GroupUnserved, waiting_rows));
+            } else if Duration::from_millis(backlog.oldest_row_age_ms) >= facts.threshold {
+                items.push(item(AttentionKind::RowWaiting, waiting_rows));
+            }
+        }
+    }
+    items
+}
+
 fn group_items(group: &GroupSummary, facts: &AttentionInputs, lines: &CommandLineFactory) -> Vec<AttentionItem> {
     let item = |kind, count, command| AttentionItem {
         group: Some(group.name.clone()),
@@ -302,7 +412,8 @@ fn group_items(group: &GroupSummary, facts: &AttentionInputs, lines: &CommandLin
 
 #[cfg(test)]
 mod tests {
-    use mq_protocol::body::TierStatus;
+    use mq_protocol::body::{BacklogReport, DatabaseReport, OutboxRowReport, TierStatus};
+    use mq_protocol::ids::UnixMillis;
 
     use super::AttentionKind::*;
     use super::*;
@@ -411,6 +522,40 @@ mod tests {
             let replica =
                 |is_master| node(is_master, |node| node.row.archive = Some(ArchiveStatus::from(status.clone())));
             assert_eq!(kinds(&facts(vec![replica(true), replica(false)], Vec::new())), expected, "{status:?}");
+        }
+    }
+
+    #[test]
+    fn each_problem_of_an_outbox_has_one_item_for_all_its_relays() {
+        let row = |age: i64, state| OutboxRowReport {
+            group: "orders".into(),
+            created_at: UnixMillis(NOW - age),
+            state,
+            ..OutboxRowReport::default()
+        };
+        let unlisted = BacklogReport { rows: 1, rejected_rows: 1, ..BacklogReport::default() };
+        let with_row = |row| DatabaseReport { rows: vec![row], ..DatabaseReport::default() };
+        for (database, expected) in [
+            (with_row(row(29_000, OutboxRowState::Ready)), vec![]),
+            (with_row(row(31_000, OutboxRowState::Ready)), vec![RowWaiting]),
+            (with_row(row(0, OutboxRowState::Rejected { reason: "too large".into() })), vec![RowRejected]),
+            (
+                with_row(OutboxRowReport { group: "odrers".into(), ..row(0, OutboxRowState::Ready) }),
+                vec![GroupUnserved],
+            ),
+            (
+                DatabaseReport { backlogs: [("orders".into(), unlisted)].into(), ..DatabaseReport::default() },
+                vec![RowRejected],
+            ),
+            (DatabaseReport { is_steady_leader: true, ..DatabaseReport::default() }, vec![RivalRelays]),
+            // Each relay has its own error.
+            (DatabaseReport { error: Some("denied".into()), ..DatabaseReport::default() }, vec![RelayFailing; 2]),
+        ] {
+            let mut facts = facts(vec![node(true, |_| ())], Vec::new());
+            let outbox =
+                |id: &str| RelayedOutbox { group: "orders".into(), client_id: id.into(), database: database.clone() };
+            facts.relays.outboxes = vec![outbox("first"), outbox("second")];
+            assert_eq!(kinds(&facts), expected, "{database:?}");
         }
     }
 

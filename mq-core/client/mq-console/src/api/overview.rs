@@ -8,7 +8,7 @@ use axum::extract::{Extension, Query};
 use futures_util::future::try_join_all;
 use mq_admin::{Admin, Master};
 use mq_client::ClientError;
-use mq_protocol::body::{TopicKind, TopicListQuery, TxnListQuery};
+use mq_protocol::body::{RelayQuery, TopicKind, TopicListQuery, TxnListQuery};
 use mq_protocol::topic::is_system_group;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ const DEFAULT_THRESHOLD_SECONDS: u64 = 30;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct OverviewQuery {
-    /// A lag or a pending half message needs attention once it has waited for so many seconds. The default is 30.
+    /// A lag, a pending half message or a row of an outbox needs attention once it has waited for so many seconds. The default is 30.
     threshold: Option<u64>,
 }
 
@@ -79,7 +79,15 @@ pub(crate) async fn overview(
             .collect(),
         ..AttentionInputs::default()
     };
-    let topics = add_tables(&console.admin, &masters, &mut facts).await;
+    let targets: Vec<Master> = masters.iter().map(NodeStatus::target).collect();
+    let (topics, relays) = tokio::join!(
+        add_tables(&console.admin, &masters, &mut facts),
+        Box::pin(console.admin.survey_relays(&targets, &RelayQuery::OldestRows))
+    );
+    match relays {
+        Ok(relays) => facts.relays = relays,
+        Err(error) => facts.errors.push(format!("relays and outboxes are missing here: {}", sentence(&error))),
+    }
     if let Err(error) = &topics {
         facts.errors.push(format!("groups, transactions and the retention may be missing here: {}", sentence(error)));
     }

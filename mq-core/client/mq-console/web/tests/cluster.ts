@@ -121,6 +121,14 @@ export class Cluster {
     return this.start(["mq", "console", "-n", this.nameServer, "--port", "0", ...flags]).printed(/^console\s+(\S+)/);
   }
 
+  /** Starts a relay for a new SQLite database. `sql` runs a statement there. */
+  async startRelay() {
+    const file = `${this.directory}/shop.db`;
+    await shell(`mq outbox schema sqlite | sqlite3 ${file}`);
+    const { stop } = this.start(["mq", "relay", "-n", this.nameServer, "--database", `sqlite://${file}`]);
+    return { stop, sql: (statement: string) => succeed(`sqlite3 -cmd '.timeout 10000' ${file} "${statement}"`) };
+  }
+
   /** Returns once `shipping` is stuck, and `points` has handled the payments that were committed. */
   async startShop() {
     const shop = this.start(["mq-lab", "console-fixture", "shop", this.nameServer]);
@@ -132,6 +140,11 @@ export class Cluster {
   /** Asks the broker without the console. */
   admin(words: string) {
     return succeed(`mq admin ${words} -n ${this.nameServer}`);
+  }
+
+  async setting(key: string) {
+    const rows: { key: string; value: unknown }[] = JSON.parse(await this.admin("broker config --json"));
+    return rows.find((row) => row.key === key)?.value;
   }
 }
 

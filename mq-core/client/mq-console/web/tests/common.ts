@@ -27,7 +27,7 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await confirm(page, "Change", "broker-a");
     await expect(cells(setting, "Value")).toHaveText(/^48/);
     await inspect(page, "console-settings");
-    expect(await cluster.admin("broker config")).toMatch(/fileReservedTime\s+48\b/);
+    expect(await cluster.setting("fileReservedTime")).toBe(48);
   });
 
   test("a topic is added, filtered by its kind, enlarged, sent to, and deleted", async ({
@@ -170,7 +170,7 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     page,
     testbed: { cluster },
   }) => {
-    const letters = () => cluster.admin("group dead --output json").then((rows) => JSON.parse(rows)[0]?.dead_letters);
+    const letters = () => cluster.admin("group dead --json").then((rows) => JSON.parse(rows)[0]?.dead_letters);
     await expect.poll(letters).toBe(2);
     await page.goto("/explain");
     await page.getByLabel("Key").fill("order-5");

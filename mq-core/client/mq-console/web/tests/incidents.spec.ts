@@ -94,7 +94,7 @@ test("parked transactions show their checks, and end by a verdict or by resumed 
   await press(page, "Check now");
   await expect(stat(page, "State")).toHaveText("Committed");
   await shop.printed(/^points handled order-9/);
-  const [health] = JSON.parse(await cluster.admin("broker health --output json"));
+  const [health] = JSON.parse(await cluster.admin("broker health --json"));
   expect(health).toMatchObject({ pending_half_messages: 0, parked_half_messages: 0 });
   await visit(page, "Overview");
   await expect(attentionItem(page, "shipping is online")).toBeVisible();
@@ -135,7 +135,7 @@ withCluster("a parked transaction that keeps a disk full is committed in the res
     properties: { TRAN_MSG: "true", PGROUP: "gone" },
   };
   await page.request.post(`${cluster.console}api/topics/LOGS/send`, { data: half, failOnStatusCode: true });
-  await expect.poll(() => cluster.admin("txn list --parked --output json")).toContain("order-1");
+  await expect.poll(() => cluster.admin("txn list --parked --json")).toContain("order-1");
   await cluster.admin("broker set fileReservedTime=72");
   // A client would compress a long body.
   const send = `message send LOGS line --queue 0 --property PAD=${"x".repeat(30_000)}`;
@@ -175,7 +175,31 @@ withCluster("a parked transaction that keeps a disk full is committed in the res
   await change("Reserve", "2097152", "2 MiB");
 
   await cluster.admin(send);
-  expect(await cluster.admin("broker config")).toMatch(/fileReservedTime\s+72\b/);
+  expect(await cluster.setting("fileReservedTime")).toBe(72);
   await visit(page, "Overview");
   await expect(page.getByText("Nothing needs attention")).toBeVisible();
+});
+
+withCluster("the overview leads to rows that wait in an outbox, and notices a missing relay", async ({ page, cluster }) => {
+  await cluster.startCheckback([]);
+  const relay = await cluster.startRelay();
+  await relay.sql(
+    `INSERT INTO checkback_outbox (topic, body_text, message_keys, producer_group, delay_ms) VALUES
+      ('ORDER_PAID', '{}', 'order-7', 'default', NULL), ('ORDER_PAID', '{}', 'order-7', 'default', 45 * 86400000),
+      ('ORDER_PAID', '{}', 'order-8', 'misspelt', NULL)`,
+  );
+  await page.goto(cluster.console);
+  await page.getByLabel("Report what waits").selectOption("at once");
+  await expect(attentionItem(page, "key order-7: ")).toContainText("transactionMaxDelaySec");
+  await expect(attentionItem(page, "No relay serves the producer group misspelt")).toBeVisible();
+  await inspect(page, "console-outbox-overview");
+  await follow(attentionItem(page, "key order-7: "), "Explain it");
+  await expect(page.getByText("row #2 of the outbox was rejected")).toBeVisible();
+  await expect(page.getByText("mq outbox retry 2")).toBeVisible();
+  await inspect(page, "console-outbox-explain");
+
+  await relay.stop();
+  await expect(page.getByText("Not searched: the outbox of default")).toBeVisible();
+  await visit(page, "Overview");
+  await expect(attentionItem(page, "was last seen")).toContainText("mq admin relay forget default");
 });

@@ -75,16 +75,15 @@ struct EntryArguments {
     default: bool,
 }
 
-pub(crate) async fn acl(command: &AclCommand) -> Result<()> {
+pub(crate) async fn acl(command: &AclCommand) -> Result<OutputTable> {
     let target = command.target.open().await?;
-    let output = command.target.output;
-    match &command.command {
+    let changed = match &command.command {
         AclSubcommand::Allow(entries) => put(&target, entries, Effect::Allow).await?,
         AclSubcommand::Deny(entries) => put(&target, entries, Effect::Deny).await?,
         AclSubcommand::Remove { user, resource, default, .. } => {
-            remove(&target, user, resource.as_deref(), policy_type(*default)).await?;
+            remove(&target, user, resource.as_deref(), policy_type(*default)).await?
         }
-        AclSubcommand::List { user } => return list(&target, user.as_deref()).await?.print(output),
+        AclSubcommand::List { user } => return list(&target, user.as_deref()).await,
         AclSubcommand::Explain { user, actions, resource, source_ip } => {
             let query = ExplainAccess {
                 username: user.as_str().into(),
@@ -92,18 +91,19 @@ pub(crate) async fn acl(command: &AclCommand) -> Result<()> {
                 actions: actions.as_str().into(),
                 source_ip: source_ip.map(|ip| ip.to_string().into()),
             };
-            return explain(&target, &query).await?.print(output);
+            return explain(&target, &query).await;
         }
-        AclSubcommand::Import { file } => import(&target, file).await?.print(output)?,
-    }
-    target.ensure_complete().await
+        AclSubcommand::Import { file } => import(&target, file).await?,
+    };
+    let outcome = target.ensure_complete().await;
+    Ok(changed.with_outcome(outcome))
 }
 
 fn policy_type(is_default: bool) -> &'static str {
     if is_default { PolicyType::Default.as_str() } else { PolicyType::Custom.as_str() }
 }
 
-async fn put(target: &UserTarget, arguments: &EntryArguments, effect: Effect) -> Result<()> {
+async fn put(target: &UserTarget, arguments: &EntryArguments, effect: Effect) -> Result<OutputTable> {
     let EntryArguments { user, actions, resources, source_ip, default } = arguments;
     let entry = |resource: &String| PolicyEntryInfo {
         resource: resource.clone(),
@@ -158,7 +158,12 @@ async fn check_replacements(
     Ok(())
 }
 
-async fn remove(target: &UserTarget, user: &str, resource: Option<&str>, policy_type: &'static str) -> Result<()> {
+async fn remove(
+    target: &UserTarget,
+    user: &str,
+    resource: Option<&str>,
+    policy_type: &'static str,
+) -> Result<OutputTable> {
     if let Some(resource) = resource {
         // A broker removes a missing entry without complaint, so a typing error would leave the right in place.
         let users = target.users(Some(user)).await?;
@@ -187,13 +192,19 @@ pub(super) fn entries(user: &UserDetails) -> impl Iterator<Item = (&str, &Policy
 }
 
 async fn list(target: &UserTarget, name: Option<&str>) -> Result<OutputTable> {
-    let mut table = OutputTable::new(&["user", "decision", "actions", "resource", "source ips", "policy", "broker"]);
+    let mut table = OutputTable::new(&["user", "decision", "actions", "resource", "source ips", "policy", "broker"])
+        .lists(&["actions", "source ips"], ",");
     for (broker, user) in target.users(name).await? {
         for (policy, entry) in entries(&user) {
-            let [actions, source_ips] = [&entry.actions, &entry.source_ips].map(|words| words.join(","));
-            let cells: [&str; 7] =
-                [&user.username, &entry.decision, &actions, &entry.resource, &source_ips, policy, &broker];
-            table.row(cells.map(Into::into));
+            table.row([
+                user.username.as_str().into(),
+                entry.decision.as_str().into(),
+                entry.actions.clone().into(),
+                entry.resource.as_str().into(),
+                entry.source_ips.clone().into(),
+                policy.into(),
+                broker.as_str().into(),
+            ]);
         }
     }
     note(format_args!("the access lists {}:", target.description()));

@@ -4,9 +4,10 @@ use anyhow::{Context, Result};
 use clap::{Subcommand, ValueEnum};
 use mq_admin::{Admin, CleanupTarget, RuntimeStats};
 use mq_protocol::body::MASTER_ID;
-use serde_json::Value;
+use mq_protocol::ids::UnixMillis;
+use serde_json::{Value, json};
 
-use super::{OutputTable, drain, health, parse_key_value, timers};
+use super::{OutputTable, drain, health, parse_key_value, timers, timestamp, typed_value};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BrokerSubcommand {
@@ -153,15 +154,7 @@ impl BrokerSubcommand {
 
 pub(super) async fn broker(admin: &Admin, command: &BrokerSubcommand) -> Result<OutputTable> {
     match command {
-        BrokerSubcommand::Status { broker } => {
-            let mut table = OutputTable::new(&["broker", "stat", "value"]);
-            for master in admin.masters_named(broker.as_deref()).await? {
-                for (name, value) in admin.runtime(&master).await? {
-                    table.row([master.name.as_str().into(), name.into(), value.into()]);
-                }
-            }
-            Ok(table)
-        }
+        BrokerSubcommand::Status { broker } => status(admin, broker.as_deref()).await,
         BrokerSubcommand::Health { broker, all } => health::brokers(admin, broker.as_deref(), *all).await,
         BrokerSubcommand::Timers { broker } => timers::table(admin, broker.as_deref()).await,
         BrokerSubcommand::Config { broker, filter } => {
@@ -170,7 +163,7 @@ pub(super) async fn broker(admin: &Admin, command: &BrokerSubcommand) -> Result<
                 let settings = admin.settings(&master).await?;
                 let wanted = |key: &str| filter.as_ref().is_none_or(|part| key.contains(part.as_str()));
                 for (key, value) in settings.into_iter().filter(|(key, _)| wanted(key)) {
-                    table.row([master.name.as_str().into(), key.into(), value.into()]);
+                    table.row([master.name.as_str().into(), key.into(), typed_value(value)]);
                 }
             }
             Ok(table)
@@ -191,6 +184,23 @@ pub(super) async fn broker(admin: &Admin, command: &BrokerSubcommand) -> Result<
         BrokerSubcommand::StopWrites { broker } => set_writable(admin, broker, false).await,
         BrokerSubcommand::AllowWrites { broker } => set_writable(admin, broker, true).await,
     }
+}
+
+/// The table has the stats as the brokers send them. JSON has numbers, booleans and times.
+async fn status(admin: &Admin, broker: Option<&str>) -> Result<OutputTable> {
+    let mut table = OutputTable::new(&["broker", "stat", "value"]);
+    let mut document = Vec::new();
+    for master in admin.masters_named(broker).await? {
+        for (name, text) in admin.runtime(&master).await? {
+            table.row([master.name.as_str().into(), name.as_str().into(), text.as_str().into()]);
+            let value = match text.parse::<i64>() {
+                Ok(millis) if name.to_lowercase().ends_with("timestamp") => timestamp::format(UnixMillis(millis)),
+                _ => typed_value(text),
+            };
+            document.push(json!({"broker": master.name, "stat": name, "value": value}));
+        }
+    }
+    Ok(table.document(document.into()))
 }
 
 async fn clean(admin: &Admin, target: CleanTarget, broker: Option<&str>) -> Result<OutputTable> {

@@ -8,8 +8,8 @@ use mq_admin::explain::{Explanation, Stage};
 use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
 
-use super::{CommonOptions, parse_duration, timeline, timestamp};
-use crate::output::OutputFormat;
+use super::{CommonOptions, OutputTable, parse_duration, timeline, timestamp};
+use crate::{banner, output};
 
 /// How often `--wait` polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,9 +43,9 @@ struct MessageKeyArgument {
     key: Option<String>,
 }
 
-/// Succeeds even if steps are missing, because reporting them is the command's purpose. Fails like `grep` if no message has the key, after it has
-/// printed the empty document. It also fails if a broker or the archive could not be searched.
-pub(crate) async fn explain(options: &ExplainOptions) -> Result<()> {
+/// Succeeds even if steps are missing, because reporting them is the command's purpose. Fails like `grep` if no message has the key.
+/// It also fails if a broker or the archive could not be searched.
+pub(crate) async fn explain(options: &ExplainOptions) -> Result<OutputTable> {
     let admin = options.common.connect().await?;
     if let Some(topic) = &options.topic {
         admin.route(topic).await.map_err(|error| options.common.with_hint(error.into()))?;
@@ -64,17 +64,21 @@ pub(crate) async fn explain(options: &ExplainOptions) -> Result<()> {
         }
         sleep(POLL_INTERVAL).await;
     };
-    timeline::table(&explanation).document(serde_json::to_value(&explanation)?).print(options.common.output)?;
-    let is_complete = explanation.missing.iter().all(|step| step.stage != Stage::Search);
+    let text = timeline::render(&explanation, output::width());
+    Ok(OutputTable::report(text, serde_json::to_value(&explanation)?).with_outcome(outcome(&explanation)))
+}
+
+fn outcome(Explanation { key, timeline, missing, .. }: &Explanation) -> Result<()> {
+    let is_complete = missing.iter().all(|step| step.stage != Stage::Search);
     ensure!(
         is_complete,
         "the explanation of {key} is incomplete, because a broker or the archive could not be searched"
     );
-    ensure!(!explanation.timeline.is_empty(), "nothing is known of {key}");
+    ensure!(!timeline.is_empty(), "nothing is known of {key}");
     Ok(())
 }
 
 /// Prints an explanation as `mq explain` does.
-pub(crate) fn print_timeline(explanation: &Explanation) -> Result<()> {
-    timeline::table(explanation).print(OutputFormat::Table)
+pub(crate) fn print_timeline(explanation: &Explanation) {
+    banner::print_line(timeline::render(explanation, output::width()));
 }

@@ -342,7 +342,9 @@ pub(super) async fn offline_remark(admin: &Admin, group: &str) -> Result<String>
 
 async fn clients(admin: &Admin, group: &str) -> Result<OutputTable> {
     let columns = ["broker", "client", "address", "protocol", "language", "version", "type", "model", "subscriptions"];
-    let mut table = OutputTable::new(&columns).optional(&["version", "language", "protocol", "model", "type"]);
+    let mut table = OutputTable::new(&columns)
+        .optional(&["version", "language", "protocol", "model", "type"])
+        .lists(&["subscriptions"], " ");
     let brokers = admin.consumers(group).await?;
     if brokers.is_empty() {
         return Ok(table.remark(offline_remark(admin, group).await?));
@@ -363,7 +365,7 @@ async fn clients(admin: &Admin, group: &str) -> Result<OutputTable> {
                 version,
                 serde_json::to_value(consumers.consume_type)?,
                 serde_json::to_value(consumers.message_model)?,
-                subscriptions.join(" ").into(),
+                subscriptions.into(),
             ]);
         }
     }

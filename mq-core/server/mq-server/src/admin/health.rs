@@ -48,7 +48,8 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
         "not on disk",
         "disk used %",
         "disk free",
-    ]);
+    ])
+    .sizes(&["not on disk", "disk free"]);
     let mut warnings = Vec::new();
     for master in admin.masters_named(broker).await? {
         let runtime = admin.runtime(&master).await?;
@@ -62,7 +63,6 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
         let number = |name| Value::from(stats.number(name));
         let report = admin.drain_report(&master.name).await.ok();
         let remaining = |kind| Value::from(report.as_ref().map(|report| report.count(kind)));
-        let free = stats.text("commitLogDirCapacity").and_then(|text| text.split("Free : ").nth(1));
         table.row([
             master.name.as_str().into(),
             lag.into(),
@@ -75,9 +75,9 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
             number("pendingHalfMessages"),
             number("parkedHalfMessages"),
             dead.into(),
-            stats.text("remainHowManyDataToFlush").into(),
+            stats.bytes("remainHowManyDataToFlush").into(),
             stats.disk_used_percent().into(),
-            free.map_or(Value::Null, |free| free.trim_end_matches('.').into()),
+            stats.disk_bytes().map(|(_, free)| free).into(),
         ]);
     }
     if broker.is_none() {

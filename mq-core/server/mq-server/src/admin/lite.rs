@@ -35,14 +35,15 @@ pub(super) async fn lite(admin: &Admin, command: &LiteSubcommand) -> Result<Outp
 }
 
 async fn list(admin: &Admin) -> Result<OutputTable> {
-    let mut table = OutputTable::new(&["topic", "broker", "lite topics", "expiration min", "groups"]);
+    let mut table =
+        OutputTable::new(&["topic", "broker", "lite topics", "expiration min", "groups"]).lists(&["groups"], ", ");
     for (master, parent) in admin.parent_topics().await? {
         table.row([
             parent.topic.into(),
             master.name.into(),
             parent.lite_topic_count.into(),
             if parent.ttl > 0 { parent.ttl.into() } else { Value::Null },
-            Vec::from_iter(parent.groups).join(", ").into(),
+            Vec::from_iter(parent.groups).into(),
         ]);
     }
     Ok(table)
@@ -50,7 +51,7 @@ async fn list(admin: &Admin) -> Result<OutputTable> {
 
 async fn show(admin: &Admin, topic: &str, lite_topic: &str) -> Result<OutputTable> {
     let columns = ["broker", "min offset", "max offset", "last message", "subscribers"];
-    let mut table = OutputTable::new(&columns).times(&["last message"]);
+    let mut table = OutputTable::new(&columns).times(&["last message"]).lists(&["subscribers"], ", ");
     for (master, info) in admin.lite_topic(topic, lite_topic).await? {
         let subscribers =
             info.subscriber.iter().map(|subscriber| format!("{}: {}", subscriber.group, subscriber.client_id));
@@ -59,7 +60,7 @@ async fn show(admin: &Admin, topic: &str, lite_topic: &str) -> Result<OutputTabl
             info.topic_offset.min_offset.into(),
             info.topic_offset.max_offset.into(),
             timestamp::format(UnixMillis(info.topic_offset.last_update_timestamp)),
-            subscribers.collect::<Vec<_>>().join(", ").into(),
+            subscribers.collect::<Value>(),
         ]);
     }
     Ok(table)

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use clap::Subcommand;
 use mq_admin::Admin;
 use mq_client::{ReceivedMessage, TRACE_TOPIC, TraceRecord, Verdict, property};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::dead_letters;
 use super::reader::{self, ReadMessagesOptions};
@@ -175,12 +175,19 @@ fn details(message: &ReceivedMessage) -> OutputTable {
     field("queue", message.queue.queue_id.into());
     field("queue offset", message.queue_offset.0.into());
     field("log offset", message.log_offset.0.into());
-    field("born", timestamp::format(message.born_timestamp));
-    field("stored", timestamp::format(message.store_timestamp));
+    field("born", timestamp::format_readable(message.born_timestamp));
+    field("stored", timestamp::format_readable(message.store_timestamp));
     field("failed deliveries", message.reconsume_times.into());
+    let mut properties = Map::new();
     for (name, value) in message.properties.iter() {
         field(name, value.to_string().into());
+        properties.insert(name.to_string(), value.to_string().into());
     }
     field("body", String::from_utf8_lossy(&message.body).into());
-    table
+    let mut document = object(message);
+    document["log_offset"] = message.log_offset.0.into();
+    document["born"] = timestamp::format(message.born_timestamp);
+    document["failed_deliveries"] = message.reconsume_times.into();
+    document["properties"] = properties.into();
+    table.document(document)
 }

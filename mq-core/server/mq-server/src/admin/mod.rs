@@ -18,10 +18,12 @@ mod lite;
 mod messages;
 mod name_servers;
 mod offsets;
+mod outbox;
 mod output_table;
 mod rates;
 mod reader;
 mod readiness;
+mod relays;
 mod repeat;
 mod replicas;
 mod sender;
@@ -50,11 +52,13 @@ use mq_client::{CallError, ClientError, ClientOptions, RequestError};
 use mq_protocol::body;
 use mq_protocol::codes::response;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::credentials::{ClientSecurityFlags, with_credentials_hint};
 use crate::output::OutputFormat;
 pub(crate) use acls::{AclCommand, acl};
 pub(crate) use explain::{ExplainOptions, explain, print_timeline};
+pub(crate) use outbox::{OutboxCommand, outbox};
 pub(crate) use output_table::OutputTable;
 pub(crate) use tier::{TierCommand, tier};
 pub(crate) use timestamp::{parse_duration, parse_time};
@@ -80,7 +84,7 @@ pub(crate) struct AdminOptions {
 
 /// The options that all commands share.
 #[derive(Debug, Args)]
-struct CommonOptions {
+pub(crate) struct CommonOptions {
     /// Name servers, `host:port` each, separated by `;`.
     #[arg(
         short,
@@ -90,11 +94,9 @@ struct CommonOptions {
         env = "NAMESRV_ADDR",
         default_value = "127.0.0.1:9876"
     )]
-    namesrv: String,
-    #[arg(long, value_enum, global = true, default_value = "table")]
-    output: OutputFormat,
+    pub(crate) namesrv: String,
     #[command(flatten)]
-    security: ClientSecurityFlags,
+    pub(crate) security: ClientSecurityFlags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -120,6 +122,9 @@ enum AdminSubcommand {
     /// Producer groups.
     #[command(subcommand)]
     Producer(groups::ProducerSubcommand),
+    /// Relays: their databases, backlogs and errors.
+    #[command(subcommand)]
+    Relay(relays::RelaySubcommand),
     /// Messages: send, read, look up by id or key, trace.
     #[command(subcommand)]
     Message(messages::MessageSubcommand),
@@ -173,6 +178,7 @@ impl AdminSubcommand {
     fn is_mutating(&self) -> bool {
         match self {
             Self::Lite(_) | Self::Producer(_) => false,
+            Self::Relay(command) => !matches!(command, relays::RelaySubcommand::List),
             Self::Cluster(command) => command.is_mutating(),
             Self::Broker(command) => command.is_mutating(),
             Self::Topic(command) => command.is_mutating(),
@@ -208,7 +214,7 @@ fn ensure_none_absent(brokers: &[String]) -> Result<()> {
     Ok(())
 }
 
-pub(crate) async fn run(options: &AdminOptions) -> Result<()> {
+pub(crate) async fn run(options: &AdminOptions, output: OutputFormat) -> Result<()> {
     ensure!(
         options.watch.is_none() || !options.command.is_mutating(),
         "--watch cannot repeat a command that changes something: nothing was done"
@@ -217,13 +223,13 @@ pub(crate) async fn run(options: &AdminOptions) -> Result<()> {
     if let (Some(_), AdminSubcommand::Message(messages::MessageSubcommand::Read(read))) =
         (options.watch, &options.command)
     {
-        let result = tail::follow(&admin, read, options.common.output).await;
+        let result = tail::follow(&admin, read, output).await;
         return result.map_err(|error| options.common.with_hint(error));
     }
     loop {
         let result = execute(&admin, &options.command).await;
         let table = result.map_err(|error| options.common.with_hint(error))?;
-        table.print(options.common.output)?;
+        table.print(output)?;
         if options.command.changes_every_broker() {
             // The change has been made, so the command succeeds even if the brokers cannot be listed.
             ensure_none_absent(&admin.brokers_without_master().await.unwrap_or_default())?;
@@ -245,6 +251,7 @@ async fn execute(admin: &Admin, command: &AdminSubcommand) -> Result<OutputTable
         AdminSubcommand::Offset(command) => offsets::offset(admin, command).await,
         AdminSubcommand::Lite(command) => lite::lite(admin, command).await,
         AdminSubcommand::Producer(command) => groups::producer(admin, command).await,
+        AdminSubcommand::Relay(command) => relays::relay(admin, command).await,
         AdminSubcommand::Message(command) => messages::message(admin, command).await,
         AdminSubcommand::Kv(command) => kv::kv(admin, command).await,
         AdminSubcommand::Txn(command) => transactions::txn(admin, command).await,
@@ -255,6 +262,15 @@ async fn execute(admin: &Admin, command: &AdminSubcommand) -> Result<OutputTable
 fn parse_key_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("KEY=VALUE is expected")?;
     Ok((key.trim().into(), value.trim().into()))
+}
+
+/// Converts a setting or a statistic, which servers send as text, to a number or a boolean if it is written as one.
+fn typed_value(text: String) -> Value {
+    match serde_json::from_str(&text) {
+        Ok(Value::Bool(flag)) => flag.into(),
+        Ok(Value::Number(number)) => number.into(),
+        _ => text.into(),
+    }
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {

@@ -5,7 +5,7 @@ use clap::Subcommand;
 use mq_admin::Admin;
 use mq_protocol::group::ControllerMemberChange;
 
-use super::{OutputTable, parse_key_value};
+use super::{OutputTable, parse_key_value, typed_value};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NamesrvSubcommand {
@@ -38,7 +38,7 @@ pub(super) async fn namesrv(admin: &Admin, command: &NamesrvSubcommand) -> Resul
             let wanted = |key: &str| filter.as_ref().is_none_or(|part| key.contains(part.as_str()));
             for (address, settings) in admin.name_server_settings().await? {
                 for (key, value) in settings.into_iter().filter(|(key, _)| wanted(key)) {
-                    table.row([address.as_str().into(), key.into(), value.into()]);
+                    table.row([address.as_str().into(), key.into(), typed_value(value)]);
                 }
             }
             Ok(table)

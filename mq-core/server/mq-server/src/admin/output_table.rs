@@ -1,6 +1,7 @@
 //! The output of a command in rows and columns: a table for people, JSON for programs.
 
 use std::io::Write as _;
+use std::process::ExitCode;
 
 use anyhow::Result;
 use serde_json::{Map, Value};
@@ -22,22 +23,32 @@ pub(crate) struct OutputTable {
     rows: Vec<Vec<Value>>,
     /// Text below the table. Programs can derive it from the rows.
     remark: String,
-    /// The indent of wrapped lines of the remark.
-    indent: usize,
+    /// The remark has a layout of its own, and is not wrapped.
+    is_preformatted: bool,
     /// JSON that replaces the rows.
     document: Option<Value>,
     /// Why the command fails although it has rows to print.
     failures: Vec<String>,
+    /// The exit status if nothing fails.
+    exit_code: ExitCode,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ColumnFormat {
     /// A time, shown without its offset from UTC.
     Time,
+    /// A number of bytes, shown like `1.2 GiB`.
+    Size,
+    /// A number of hours, shown like `48h`. Null is shown as `default`.
+    Retention,
+    /// An array, shown with this separator.
+    List(&'static str),
     /// A long text, of which the beginning is shown.
     Truncated,
     /// A text that is shown in full. A word that is wider than the column is broken.
     Prose,
+    /// A text from a client, whose control characters are shown as blanks. So it cannot add a row.
+    SingleLine,
     /// Left out if the terminal is too narrow for all columns.
     Optional,
     /// Left out of tables.
@@ -52,21 +63,41 @@ impl OutputTable {
             formats: Vec::new(),
             rows: Vec::new(),
             remark: String::new(),
-            indent: 0,
+            is_preformatted: false,
             document: None,
             failures: Vec::new(),
+            exit_code: ExitCode::SUCCESS,
         }
     }
 
-    pub(super) fn failures(mut self, failures: Vec<String>) -> Self {
+    /// A result that is no table: a text for people, which is printed as it is, and a document for programs.
+    pub(crate) fn report(text: impl Into<String>, document: Value) -> Self {
+        Self { is_preformatted: true, ..Self::done(text) }.document(document)
+    }
+
+    /// Makes the command fail after it has printed its result, if `outcome` is an error.
+    pub(crate) fn with_outcome(mut self, outcome: Result<()>) -> Self {
+        self.failures.extend(outcome.err().map(|error| crate::format_error(&error)));
+        self
+    }
+
+    pub(crate) fn failures(mut self, failures: Vec<String>) -> Self {
         self.failures = failures;
         self
     }
 
     /// Returns the result of the command, for after the table is printed.
-    pub(super) fn outcome(&self) -> Result<()> {
+    pub(crate) fn outcome(&self) -> Result<()> {
         anyhow::ensure!(self.failures.is_empty(), "{}", self.failures.join("; "));
         Ok(())
+    }
+
+    pub(super) fn with_exit_code(self, exit_code: ExitCode) -> Self {
+        Self { exit_code, ..self }
+    }
+
+    pub(crate) fn exit_code(&self) -> ExitCode {
+        self.exit_code
     }
 
     /// Sets the title of a column in tables. `None` keeps its name.
@@ -76,8 +107,23 @@ impl OutputTable {
     }
 
     /// Marks columns with texts of [`timestamp::format`].
-    pub(super) fn times(self, columns: &[&'static str]) -> Self {
+    pub(crate) fn times(self, columns: &[&'static str]) -> Self {
         self.with_format(columns, ColumnFormat::Time)
+    }
+
+    /// Marks columns with numbers of bytes.
+    pub(super) fn sizes(self, columns: &[&'static str]) -> Self {
+        self.with_format(columns, ColumnFormat::Size)
+    }
+
+    /// Marks columns with a retention in hours.
+    pub(super) fn retentions(self, columns: &[&'static str]) -> Self {
+        self.with_format(columns, ColumnFormat::Retention)
+    }
+
+    /// Marks columns with arrays, whose elements a table joins with `separator`.
+    pub(super) fn lists(self, columns: &[&'static str], separator: &'static str) -> Self {
+        self.with_format(columns, ColumnFormat::List(separator))
     }
 
     /// Marks columns with long texts, of which a table shows the beginning.
@@ -90,8 +136,13 @@ impl OutputTable {
         self.with_format(columns, ColumnFormat::Prose)
     }
 
+    /// Marks columns with texts that clients choose.
+    pub(super) fn single_line(self, columns: &[&'static str]) -> Self {
+        self.with_format(columns, ColumnFormat::SingleLine)
+    }
+
     /// Marks columns that a table may leave out, in this order, if the terminal is too narrow. The table then names them.
-    pub(super) fn optional(self, columns: &[&'static str]) -> Self {
+    pub(crate) fn optional(self, columns: &[&'static str]) -> Self {
         self.with_format(columns, ColumnFormat::Optional)
     }
 
@@ -107,7 +158,7 @@ impl OutputTable {
     }
 
     /// A sentence without rows, about what was done.
-    pub(super) fn done(remark: impl Into<String>) -> Self {
+    pub(crate) fn done(remark: impl Into<String>) -> Self {
         Self { remark: remark.into(), ..Self::new(&[]) }
     }
 
@@ -126,28 +177,14 @@ impl OutputTable {
         self.rows.is_empty()
     }
 
-    pub(super) fn remark(mut self, remark: impl Into<String>) -> Self {
+    pub(crate) fn remark(mut self, remark: impl Into<String>) -> Self {
         self.remark = remark.into();
         self
     }
 
-    /// Indents wrapped lines of the remark.
-    pub(super) fn indent(mut self, indent: usize) -> Self {
-        self.indent = indent;
-        self
-    }
-
-    #[cfg(test)]
-    pub(super) fn rows(&self) -> &[Vec<Value>] {
-        &self.rows
-    }
-
-    #[cfg(test)]
-    pub(super) fn remark_lines(&self) -> impl Iterator<Item = &str> {
-        self.remark.lines()
-    }
-
-    pub(crate) fn document(mut self, document: Value) -> Self {
+    /// Sets JSON that replaces the rows. [`timestamp::format_fields`] converts its times.
+    pub(crate) fn document(mut self, mut document: Value) -> Self {
+        timestamp::format_fields(&mut document);
         self.document = Some(document);
         self
     }
@@ -155,7 +192,8 @@ impl OutputTable {
     pub(crate) fn print(&self, output: OutputFormat) -> Result<()> {
         match output {
             OutputFormat::Json => {
-                print_line(serde_json::to_string_pretty(&self.json())?);
+                // A reader such as `head` may close the pipe early.
+                let _ = writeln!(std::io::stdout(), "{}", serde_json::to_string_pretty(&self.json())?);
                 let has_remark = self.document.is_none() && !self.columns.is_empty() && !self.remark.is_empty();
                 if has_remark {
                     // On stderr, so that stdout has nothing but rows.
@@ -170,8 +208,13 @@ impl OutputTable {
                     // The remark replaces an empty table.
                     _ => {}
                 }
-                if !self.remark.is_empty() {
-                    print_line(layout::paragraph(&self.remark, width, self.indent));
+                if self.remark.is_empty() {
+                    return Ok(());
+                }
+                if self.is_preformatted {
+                    print_line(&self.remark);
+                } else {
+                    print_line(layout::paragraph(&self.remark, width, 0));
                 }
             }
         }
@@ -217,7 +260,7 @@ impl OutputTable {
             Some((0, table)) => table,
             Some((count, table)) => {
                 let names = optional[..count].join(", ");
-                let note = format!("(Hidden columns: {names}. Widen the terminal, or use --output json.)");
+                let note = format!("(Hidden columns: {names}. Widen the terminal, or use --json.)");
                 format!("{table}\n{}", layout::paragraph(&note, width, 1))
             }
         }
@@ -227,12 +270,13 @@ impl OutputTable {
         let name = self.columns[at];
         let title = self.title.iter().find(|(column, _)| *column == name).map_or(name, |(_, title)| title);
         let is = |format| self.formats.contains(&(name, format));
-        let cells = self.rows.iter().map(|row| match text(&row[at]) {
-            time if is(ColumnFormat::Time) => timestamp::strip_utc_offset(&time).to_owned(),
-            long if is(ColumnFormat::Truncated) => truncate(long),
-            text => text,
+        let formats = self.formats.iter().filter(|(column, _)| *column == name);
+        let cells = self.rows.iter().map(|row| {
+            formats.clone().find_map(|(_, format)| format.render(&row[at])).unwrap_or_else(|| text(&row[at]))
         });
-        let is_number = !self.rows.is_empty() && self.rows.iter().all(|row| row[at].is_number() || row[at].is_null());
+        let has_unit = is(ColumnFormat::Size) || is(ColumnFormat::Retention);
+        let is_number =
+            !has_unit && !self.rows.is_empty() && self.rows.iter().all(|row| row[at].is_number() || row[at].is_null());
         TableColumn {
             name: title.to_owned(),
             cells: cells.collect(),
@@ -240,6 +284,30 @@ impl OutputTable {
             is_breakable: is(ColumnFormat::Truncated) || is(ColumnFormat::Prose),
         }
     }
+}
+
+impl ColumnFormat {
+    /// Returns `None` if this format does not change the cell's text.
+    fn render(self, cell: &Value) -> Option<String> {
+        match self {
+            Self::Time => timestamp::local_text(cell.as_str()?),
+            Self::Size => cell.as_u64().map(size_text),
+            Self::Retention => Some(timestamp::retention_text(cell.as_u64())),
+            Self::List(separator) => Some(cell.as_array()?.iter().map(text).collect::<Vec<_>>().join(separator)),
+            Self::Truncated => Some(truncate(text(cell))),
+            Self::SingleLine => Some(text(cell).replace(char::is_control, " ")),
+            Self::Prose | Self::Optional | Self::JsonOnly => None,
+        }
+    }
+}
+
+fn size_text(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    let power = bytes.ilog(1024);
+    format!("{:.1} {}", bytes as f64 / 1024_u64.pow(power) as f64, UNITS[power as usize])
 }
 
 fn truncate(text: String) -> String {
@@ -273,6 +341,25 @@ mod tests {
         let lines: Vec<Vec<&str>> = rendered.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines, [vec!["queue", "next", "offset"], vec!["a", "7"], vec!["b", "-"]]);
         assert_eq!(OutputTable::done("topic T is deleted").json(), json!({"done": "topic T is deleted"}));
+    }
+
+    #[test]
+    fn formats_change_only_the_text_for_people() {
+        for (format, cell, shown) in [
+            (ColumnFormat::Time, json!("2026-11-21T12:00:00.123+08:00"), "2026-11-21 12:00:00.123"),
+            (ColumnFormat::Time, json!("first"), "first"),
+            (ColumnFormat::Size, json!(0), "0 B"),
+            (ColumnFormat::Size, json!(1536), "1.5 KiB"),
+            (ColumnFormat::Size, Value::Null, "-"),
+            (ColumnFormat::Retention, json!(48), "48h"),
+            (ColumnFormat::Retention, Value::Null, "default"),
+            (ColumnFormat::List(","), json!(["Pub", "Sub"]), "Pub,Sub"),
+        ] {
+            let mut table = OutputTable::new(&["cell"]).with_format(&["cell"], format);
+            table.row([cell.clone()]);
+            assert_eq!(table.column(0).cells, [shown]);
+            assert_eq!(table.json(), json!([{"cell": cell}]));
+        }
     }
 
     #[test]

@@ -63,7 +63,7 @@ pub(super) async fn repeat(admin: &Admin, options: &RepeatMessagesOptions) -> Re
         !consumers.is_empty(),
         "no consumer of {group} is connected: start one, because a consumer repeats the effects"
     );
-    let mut table = OutputTable::new(&["unique key", "topic", "keys", "stored", "inbox", "result"]);
+    let mut table = OutputTable::new(&["unique key", "topic", "keys", "stored", "inbox", "result"]).times(&["stored"]);
     let count = found.len();
     let mut failed = 0;
     let mut without_response = 0;
@@ -145,7 +145,7 @@ fn inbox_text(inbox: Option<&InboxStatus>) -> String {
     match inbox {
         None => "no inbox responded".to_owned(),
         Some(InboxStatus::Done { at, .. }) => {
-            timestamp::format(*at).as_str().map_or_else(|| "done".to_owned(), |at| format!("done at {at}"))
+            timestamp::format_readable(*at).as_str().map_or_else(|| "done".to_owned(), |at| format!("done at {at}"))
         }
         Some(InboxStatus::KeyTaken { key, .. }) => format!("skipped: another message had the effect of {key}"),
         Some(InboxStatus::NotThere { .. }) => "not done".to_owned(),

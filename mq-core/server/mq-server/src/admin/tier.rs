@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::{CommonOptions, ConfirmationFlag, OutputTable, readiness, timestamp};
 use crate::arguments::BrokerConfigOptions;
-use crate::output::OutputFormat;
 use crate::settings;
 
 #[derive(Debug, Args)]
@@ -46,28 +45,24 @@ enum TierSubcommand {
         /// The history to verify [default: the newest].
         #[arg(long, value_name = "ID")]
         history: Option<String>,
-        #[arg(long, value_enum, default_value = "table")]
-        output: OutputFormat,
     },
 }
 
-pub(crate) async fn tier(command: &TierCommand) -> Result<()> {
-    let (table, output) = match &command.command {
+pub(crate) async fn tier(command: &TierCommand) -> Result<OutputTable> {
+    match &command.command {
         TierSubcommand::Status { common, broker } => {
             let result = status(&common.connect().await?, broker.as_deref()).await;
-            (result.map_err(|error| common.with_hint(error))?, common.output)
+            result.map_err(|error| common.with_hint(error))
         }
         TierSubcommand::Fork { common, broker, confirmation } => {
             let result = fork(&common.connect().await?, broker, confirmation).await;
-            (result.map_err(|error| common.with_hint(error))?, common.output)
+            result.map_err(|error| common.with_hint(error))
         }
-        TierSubcommand::Verify { store, history, output } => {
+        TierSubcommand::Verify { store, history } => {
             let config = settings::load(store)?;
-            (Box::pin(verify(&config, history.as_deref())).await?, *output)
+            Box::pin(verify(&config, history.as_deref())).await
         }
-    };
-    table.print(output)?;
-    table.outcome()
+    }
 }
 
 const STATUS_COLUMNS: [&str; 18] = [

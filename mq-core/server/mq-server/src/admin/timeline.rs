@@ -1,29 +1,51 @@
-//! Formats an explanation for a terminal: its steps as a table, then the steps that wait or are missing. Equal steps of several
-//! messages become one line with their number.
+//! Formats an explanation for a terminal: a table of steps for each message, then the steps that wait or are missing, and what was
+//! not searched. Equal reasons of several messages become one line.
 
 use std::collections::BTreeSet;
 
-use mq_admin::explain::{Explanation, MissingStep, PendingStep, Stage, StepDetail, StepSource, TimelineStep};
+use mq_admin::explain::{Explanation, MissingStep, PendingStep, Stage, StepSource, TimelineStep};
 use mq_client::UnixMillis;
 
-use super::{OutputTable, timestamp};
+use super::{OutputTable, layout, timestamp};
 
 /// How much of a unique key is shown to tell several messages apart.
 const SHOWN_ID_CHARS: usize = 8;
 /// A line names at most this many messages; of more it has the number.
 const NAMED_MESSAGES: usize = 3;
 
-pub(super) fn table(explanation: &Explanation) -> OutputTable {
-    let Explanation { timeline, waiting, missing, .. } = explanation;
-    let formatter =
-        TimelineFormatter { messages: timeline.iter().map(|step| &step.message).collect::<BTreeSet<_>>().len() };
+pub(super) fn render(explanation: &Explanation, width: usize) -> String {
+    let messages: Vec<Vec<&TimelineStep>> = group_by(&explanation.timeline, |step| &step.message).collect();
+    let mut sections = Vec::new();
+    for steps in &messages {
+        let table = steps_table(steps).render(width);
+        sections.push(if messages.len() > 1 {
+            format!("{}\n{table}\n", heading(explanation, &steps[0].message))
+        } else {
+            table
+        });
+    }
+    let conclusions = conclusions(explanation, &TimelineFormatter { messages: messages.len() });
+    sections.push(layout::paragraph(&conclusions.join("\n"), width, "missing: ".len()));
+    sections.join("\n")
+}
+
+fn heading(explanation: &Explanation, message: &str) -> String {
+    let topic = explanation.topics.get(message).map(|topic| format!(" of {topic}")).unwrap_or_default();
+    let tag = explanation.tags.get(message).map(|tag| format!(", tag {tag}")).unwrap_or_default();
+    printable(&format!("message {message}{topic}{tag}"))
+}
+
+/// A client chooses ids, tags and errors, and must not be able to add a line or to control the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+fn conclusions(explanation: &Explanation, formatter: &TimelineFormatter) -> Vec<String> {
+    let Explanation { waiting, missing, searched, unsearched, .. } = explanation;
     let mut lines: Vec<String> =
         group_by(waiting, |one| (one.stage, shape(&one.what))).map(|same| formatter.waiting(&same)).collect();
     if waiting.is_empty() && missing.is_empty() {
-        let may_be_skipped = timeline.iter().any(|step| step.detail == Some(StepDetail::MaybeSkipped));
-        let caveat =
-            if may_be_skipped { ", unless a group skipped it: only the group's position is known" } else { "" };
-        lines.push(format!("nothing is missing{caveat}"));
+        lines.push(format!("nothing is missing in {}", searched.join(", and in ")));
     }
     let groups: Vec<Vec<&MissingStep>> = group_by(missing, |one| (one.stage, &one.fix, shape(&one.why))).collect();
     // Neighbouring reasons with the same fix share the line with that fix.
@@ -31,59 +53,40 @@ pub(super) fn table(explanation: &Explanation) -> OutputTable {
         lines.extend(same_fix.iter().map(|same| formatter.missing(same)));
         lines.extend(Some(&same_fix[0][0].fix).filter(|fix| !fix.is_empty()).map(|fix| format!("    fix: {fix}")));
     }
-    formatter.steps(timeline).remark(lines.join("\n")).indent("missing: ".len())
+    lines.extend(unsearched.iter().map(|place| format!("not searched: {}", printable(place))));
+    lines
 }
 
-/// Formats the lines of an explanation, and names the messages that each line is about.
+/// Returns the steps of one message. Equal steps become one row.
+fn steps_table(steps: &[&TimelineStep]) -> OutputTable {
+    let dates: BTreeSet<String> = steps.iter().map(|step| timestamp::date(step.at)).collect();
+    // If all steps are of one day, its date is the column's title.
+    let date = if dates.len() == 1 { dates.first().cloned() } else { None };
+    let near = date.as_ref().map(|_| steps[0].at);
+    let mut table =
+        OutputTable::new(&["at", "step", "what", "source"]).title("at", date).prose(&["what"]).single_line(&["what"]);
+    for same in group_by(steps, |step| (step.stage, step.source, &step.client, &step.what)) {
+        let step = same[0];
+        let times = match same.len() {
+            1 => String::new(),
+            times => format!(", {times} times until {}", time(same[times - 1].at, Some(step.at))),
+        };
+        let until =
+            due(same.iter().filter_map(|step| step.until)).map(|due| format!(", due at {due}")).unwrap_or_default();
+        let client = step.client.as_ref().map(|client| format!(", client {client}")).unwrap_or_default();
+        let what = format!("{}{client}{until}{times}", step.what);
+        table.row([time(step.at, near).into(), stage_name(step.stage).into(), what.into(), source(step.source).into()]);
+    }
+    table
+}
+
+/// Formats the steps that wait or are missing, and names the messages that each line is about.
 struct TimelineFormatter {
     /// The number of messages in the whole explanation.
     messages: usize,
 }
 
 impl TimelineFormatter {
-    fn steps(&self, timeline: &[TimelineStep]) -> OutputTable {
-        let dates: BTreeSet<String> = timeline.iter().map(|step| timestamp::date(step.at)).collect();
-        // If all steps are of one day, its date is the column's title.
-        let date = if dates.len() == 1 { dates.first().cloned() } else { None };
-        let near = date.as_ref().map(|_| timeline[0].at);
-        let mut table = OutputTable::new(&["at", "step", "what", "source"]).title("at", date).prose(&["what"]);
-        // With few messages, steps that differ in a number, such as that of a retry, stay separate.
-        let are_many = self.messages > NAMED_MESSAGES;
-        let groups = group_by(timeline, |step| {
-            (step.stage, step.source, &step.client, if are_many { shape(&step.what) } else { vec![Some(&*step.what)] })
-        });
-        for same in groups {
-            let step = same[0];
-            let last = same[same.len() - 1];
-            let message_names = match self.message_names(same.iter().map(|step| &*step.message)) {
-                message_names if message_names.is_empty() => message_names,
-                message_names => format!("{message_names}: "),
-            };
-            let is_once_each = same.iter().map(|step| &step.message).collect::<BTreeSet<_>>().len() == same.len();
-            let times = match same.len() {
-                1 => String::new(),
-                _ if are_many => format!(", until {}", time(last.at, Some(step.at))),
-                _ if is_once_each && last.at == step.at => String::new(),
-                _ if is_once_each => format!(", the last at {}", time(last.at, Some(step.at))),
-                times => format!(", {times} times until {}", time(last.at, Some(step.at))),
-            };
-            let until = due(same.iter().filter_map(|step| step.until)).map(|due| format!(", due at {due}"));
-            let until = until.unwrap_or_default();
-            let client = step.client.as_ref().map(|client| format!(", client {client}")).unwrap_or_default();
-            let what = format!(
-                "{message_names}{}{client}{until}{times}",
-                merge_sentences(same.iter().map(|step| &*step.what))
-            );
-            table.row([
-                time(step.at, near).into(),
-                stage_name(step.stage).into(),
-                what.into(),
-                source(step.source).into(),
-            ]);
-        }
-        table
-    }
-
     fn waiting(&self, same: &[&PendingStep]) -> String {
         let message_names = self.subject_suffix(same.iter().map(|one| &*one.message));
         let due = due(same.iter().filter_map(|one| one.due)).map(|due| format!(", at {due}")).unwrap_or_default();
@@ -150,7 +153,7 @@ fn merge_sentences<'t>(texts: impl Iterator<Item = &'t str>) -> String {
             _ => (*word).to_owned(),
         }
     };
-    texts[0].iter().enumerate().map(word).collect::<Vec<_>>().join(" ")
+    printable(&texts[0].iter().enumerate().map(word).collect::<Vec<_>>().join(" "))
 }
 
 /// Formats a time, or the first and the last of several.
@@ -180,6 +183,7 @@ fn short_id(id: &str) -> String {
 fn stage_name(stage: Stage) -> &'static str {
     match stage {
         Stage::Cause => "cause",
+        Stage::Outbox => "outbox",
         Stage::Half => "half message",
         Stage::Check => "check",
         Stage::Operator => "operator",
@@ -201,6 +205,7 @@ fn source(source: StepSource) -> &'static str {
         StepSource::Broker => "broker",
         StepSource::Trace => "trace",
         StepSource::Consumer => "consumer",
+        StepSource::Relay => "relay",
     }
 }
 
@@ -239,7 +244,7 @@ mod tests {
     #[test]
     fn a_word_that_is_wider_than_the_terminal_wraps_within_the_table() {
         let timeline = vec![step("id-1", format!("POST /{}", "x".repeat(200))), step("id-1", "visible".to_owned())];
-        let table = table(&Explanation { timeline, ..Explanation::default() }).render(80);
+        let table = render(&Explanation { timeline, ..Explanation::default() }, 80);
         assert!(table.lines().all(|line| line.len() <= 80), "{table}");
         assert_eq!((table.matches("source").count(), table.matches('x').count()), (1, 200), "{table}");
     }
@@ -249,40 +254,29 @@ mod tests {
         let what = "packets is processing it".to_owned();
         let waiting = vec![PendingStep { stage: Stage::Delivery, message: "id-1".to_owned(), what, due: None }];
         let explanation = Explanation { key: "order-7".into(), waiting, ..Explanation::default() };
-        assert_eq!(
-            table(&explanation).remark_lines().collect::<Vec<_>>(),
-            ["waiting: delivery: packets is processing it"]
-        );
+        assert_eq!(render(&explanation, 80), "waiting: delivery: packets is processing it");
     }
 
     #[test]
-    fn a_position_alone_does_not_prove_that_nothing_is_missing() {
-        let timeline = vec![TimelineStep { detail: Some(StepDetail::MaybeSkipped), ..step("id-1", String::new()) }];
-        let table = table(&Explanation { timeline, ..Explanation::default() });
-        assert!(table.remark_lines().any(|line| line.contains("unless a group skipped it")));
+    fn nothing_is_missing_only_in_what_was_searched() {
+        let searched = vec!["the topic PAID".to_owned()];
+        let explanation = Explanation { searched, unsearched: vec!["outboxes".to_owned()], ..Explanation::default() };
+        assert_eq!(render(&explanation, 80), "nothing is missing in the topic PAID\nnot searched: outboxes");
     }
 
     #[test]
-    fn two_messages_under_one_verdict_are_committed_once_each() {
-        let committed = |message: &str, after| {
-            let at = UnixMillis(AT.0 + after);
-            let what = "committed".to_owned();
-            TimelineStep { at, stage: Stage::Verdict, source: StepSource::Broker, ..step(message, what) }
-        };
-        let what = |timeline| {
-            let explanation = Explanation { key: "order-7".into(), timeline, ..Explanation::default() };
-            table(&explanation).rows()[0][2].as_str().expect("text").to_owned()
-        };
-        assert_eq!(what(vec![committed("id-1", 0), committed("id-2", 0)]), "id-1, id-2: committed");
-        let later = what(vec![committed("id-1", 0), committed("id-2", 5)]);
-        assert!(later.starts_with("id-1, id-2: committed, the last at ") && later.ends_with(".005"), "{later}");
+    fn steps_are_grouped_by_message() {
+        let steps = [("id-1", "first"), ("id-2", "second"), ("id-1", "third")];
+        let timeline = steps.map(|(message, what)| step(message, what.to_owned())).into();
+        let topics = [("id-1".to_owned(), "PAID".to_owned())].into();
+        let text = render(&Explanation { timeline, topics, ..Explanation::default() }, 80);
+        let places = ["message id-1 of PAID", "first", "third", "message id-2", "second"].map(|part| text.find(part));
+        assert!(places[0].is_some() && places.is_sorted(), "{text}");
     }
 
     fn remarks(missing: Vec<MissingStep>) -> Vec<String> {
-        let visible = |one: &MissingStep| step(&one.message, "visible".to_owned());
-        let timeline = missing.iter().map(visible).collect();
-        let table = table(&Explanation { key: "order-7".into(), timeline, missing, ..Explanation::default() });
-        table.remark_lines().map(str::to_owned).collect()
+        let formatter = TimelineFormatter { messages: missing.len() };
+        conclusions(&Explanation { missing, ..Explanation::default() }, &formatter)
     }
 
     #[test]
@@ -310,6 +304,5 @@ mod tests {
             ]
         );
         assert_eq!(remarks(vec![missing("id-1", "nobody", "")]), ["missing: delivery: nobody"]);
-        assert_eq!(remarks(Vec::new()), ["nothing is missing"]);
     }
 }

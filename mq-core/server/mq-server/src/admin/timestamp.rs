@@ -103,14 +103,43 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     read().ok_or_else(|| "write 90s, 30m, 2h or 1d".into())
 }
 
-/// Formats a local date and time with its offset from UTC. A time of 0 means never and becomes null.
+/// Formats a time as in RFC 3339, with the local offset from UTC. A time of 0 means never and becomes null.
 pub(super) fn format(time: UnixMillis) -> Value {
-    if time.0 > 0 { format_local(time, "%Y-%m-%d %H:%M:%S%.3f%:z").into() } else { Value::Null }
+    if time.0 > 0 { format_local(time, "%Y-%m-%dT%H:%M:%S%.3f%:z").into() } else { Value::Null }
 }
 
-/// Removes the offset from a text that [`format`] made.
-pub(super) fn strip_utc_offset(formatted: &str) -> &str {
-    formatted.get(..LOCAL_CHARS).unwrap_or(formatted)
+/// Like [`format`], but for people: a blank separates the date from the time of day.
+pub(super) fn format_readable(time: UnixMillis) -> Value {
+    format(time).as_str().map(|text| text.replacen('T', " ", 1)).into()
+}
+
+/// Applies [`format`] to the times of a document. A time is a number of milliseconds in a field that is named `at`, `due` or
+/// `until`, or whose name ends with `At`.
+pub(super) fn format_fields(document: &mut Value) {
+    match document {
+        Value::Array(elements) => elements.iter_mut().for_each(format_fields),
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                match value.as_i64() {
+                    Some(millis) if ["at", "due", "until"].contains(&name.as_str()) || name.ends_with("At") => {
+                        *value = format(UnixMillis(millis))
+                    }
+                    _ => format_fields(value),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Returns the local date and time of a text that [`format`] made, without the offset.
+pub(super) fn local_text(formatted: &str) -> Option<String> {
+    Some(formatted.get(..LOCAL_CHARS)?.replacen('T', " ", 1))
+}
+
+/// Returns a topic's retention in the form that `--retention` takes.
+pub(super) fn retention_text(hours: Option<u64>) -> String {
+    hours.map_or_else(|| "default".to_owned(), |hours| format!("{hours}h"))
 }
 
 /// The local date.

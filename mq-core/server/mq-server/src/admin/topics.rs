@@ -147,9 +147,9 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             let queues = settings.read_queues;
             admin.create_topic(topic, settings).await?;
             let configs = admin.topic_configs(topic).await?;
-            let retention = configs.first().map(|(_, config)| format!("; retention: {}", retention_text(config)));
-            let retention = retention.unwrap_or_default();
-            let mut lines = vec![format!("topic {topic} has {queues} queues on every broker{retention}")];
+            let hours = configs.first().and_then(|(_, config)| TopicSettings::retention_hours(config));
+            let retention = timestamp::retention_text(hours);
+            let mut lines = vec![format!("topic {topic} has {queues} queues on every broker; retention: {retention}")];
             if (1..queues).contains(&before) && admin.placements(topic).await.is_ok_and(|found| !found.is_empty()) {
                 lines.push(format!("its keys keep their queues until you run `mq admin topic order {topic} --spread`"));
             }
@@ -229,11 +229,6 @@ fn parse_retention_hours(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Returns a topic's retention in the form that `--retention` takes.
-fn retention_text(config: &TopicConfig) -> String {
-    TopicSettings::retention_hours(config).map_or_else(|| "default".to_owned(), |hours| format!("{hours}h"))
-}
-
 async fn allocate(admin: &Admin, topic: &str, clients: &[String]) -> Result<OutputTable> {
     let mut queues: Vec<Arc<MessageQueue>> = admin.readable_queues(topic).await?.into_iter().map(Arc::new).collect();
     queues.sort();
@@ -303,13 +298,16 @@ async fn warn_of_ineffective_order(admin: &Admin) {
 }
 
 async fn status(admin: &Admin, topic: &str) -> Result<OutputTable> {
-    let mut table = OutputTable::new(&["broker", "queue", "first", "next", "messages", "last stored", "retention"])
-        .times(&["last stored"]);
+    let columns = ["broker", "queue", "first", "next", "messages", "last stored", "retention hours"];
+    let mut table = OutputTable::new(&columns)
+        .times(&["last stored"])
+        .retentions(&["retention hours"])
+        .title("retention hours", Some("retention".to_owned()));
     let stats = admin.topic_stats(topic).await?;
     let configs = admin.topic_configs(topic).await?;
     for (queue, offsets) in stats.offset_table {
         let config = configs.iter().find(|(master, _)| master.name == queue.0.broker_name);
-        let retention = config.map(|(_, config)| retention_text(config));
+        let retention = config.and_then(|(_, config)| TopicSettings::retention_hours(config));
         table.row([
             queue.0.broker_name.into(),
             queue.0.queue_id.into(),
@@ -325,7 +323,8 @@ async fn status(admin: &Admin, topic: &str) -> Result<OutputTable> {
 
 async fn route(admin: &Admin, topic: &str) -> Result<OutputTable> {
     let route = admin.route(topic).await?;
-    let mut table = OutputTable::new(&["cluster", "broker", "addresses", "read queues", "write queues", "perm"]);
+    let mut table = OutputTable::new(&["cluster", "broker", "addresses", "read queues", "write queues", "perm"])
+        .lists(&["addresses"], " ");
     for queues in route.queue_datas {
         let broker = route.broker_datas.iter().find(|broker| broker.broker_name == queues.broker_name);
         let addresses: Vec<&str> =
@@ -333,7 +332,7 @@ async fn route(admin: &Admin, topic: &str) -> Result<OutputTable> {
         table.row([
             broker.map_or(Value::Null, |broker| broker.cluster.as_str().into()),
             queues.broker_name.as_str().into(),
-            addresses.join(" ").into(),
+            addresses.into(),
             queues.read_queue_nums.into(),
             queues.write_queue_nums.into(),
             perm::letters(queues.perm).into(),

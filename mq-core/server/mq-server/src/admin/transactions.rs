@@ -370,7 +370,7 @@ fn details(TxnDetails { half, members, history }: &TxnDetails) -> Result<OutputT
     let Value::Object(fields) = serde_json::to_value(half)? else { unreachable!("a struct is an object") };
     for (name, value) in fields {
         let value = match (name.ends_with("At"), value.as_i64()) {
-            (true, Some(at)) => timestamp::format(UnixMillis(at)),
+            (true, Some(at)) => timestamp::format_readable(UnixMillis(at)),
             _ => value,
         };
         table.row([name.into(), value]);
@@ -379,7 +379,7 @@ fn details(TxnDetails { half, members, history }: &TxnDetails) -> Result<OutputT
     table.row(["members".into(), members.join(" ").into()]);
     for (event, what) in TxnEvent::fold_repeats(history) {
         let by = if event.by == TxnActor::Broker { String::new() } else { format!("{}: ", event.by) };
-        table.row([timestamp::format(event.at), format!("{by}{what}").into()]);
+        table.row([timestamp::format_readable(event.at), format!("{by}{what}").into()]);
     }
     Ok(table)
 }

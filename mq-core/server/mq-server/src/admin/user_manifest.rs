@@ -10,8 +10,9 @@ use mq_protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo, Quotas, UserChange
 use mq_protocol::ids::UnixMillis;
 use serde::Deserialize;
 
+use super::OutputTable;
 use super::acls::entries;
-use super::user_target::{UserEdit, UserTarget, note};
+use super::user_target::{UserEdit, UserTarget, change_result, note};
 use super::users::{read_secret, update_saved_credentials};
 
 #[derive(Deserialize)]
@@ -46,7 +47,7 @@ struct DeclaredEntry {
 }
 
 /// `keep` is how long a replaced secret stays valid.
-pub(super) async fn apply(target: &UserTarget, file: &Path, keep: Duration) -> Result<()> {
+pub(super) async fn apply(target: &UserTarget, file: &Path, keep: Duration) -> Result<OutputTable> {
     let (table, secrets) =
         read(file).with_context(|| format!("cannot apply {}, so nothing was done", file.display()))?;
     let imported = target.import(&table).await?;
@@ -85,7 +86,7 @@ pub(super) async fn apply(target: &UserTarget, file: &Path, keep: Duration) -> R
     for name in names.into_iter().filter(|name| !secrets.contains_key(*name)) {
         note(format_args!("user {name} is not in the file, and stays as it is"));
     }
-    Ok(())
+    Ok(change_result(&format!("{} is applied", file.display())))
 }
 
 /// Returns the declared users with their secrets. Building a table checks them as a broker would, and normalizes their entries.

@@ -15,11 +15,10 @@ use mq_protocol::body::{AccessExplanation, AclInfo, ImportedUsers, UserChange, U
 use mq_protocol::header::ExplainAccess;
 use mq_protocol::ids::UnixMillis;
 
-use super::ensure_none_absent;
+use super::{OutputTable, ensure_none_absent};
 use crate::arguments::BrokerConfigOptions;
 use crate::credentials::{ClientSecurityFlags, with_credentials_hint};
 use crate::endpoint::{EndpointAddress, StoreEndpoint};
-use crate::output::OutputFormat;
 use crate::store::is_in_use;
 use crate::{nodes, settings};
 
@@ -37,8 +36,6 @@ pub(super) struct UserTargetOptions {
     /// Act on the store that this file of settings names.
     #[arg(short, long, value_name = "broker.conf", global = true)]
     config: Option<PathBuf>,
-    #[arg(long, value_enum, global = true, default_value = "table")]
-    pub(super) output: OutputFormat,
     #[command(flatten)]
     security: ClientSecurityFlags,
 }
@@ -90,6 +87,11 @@ impl ClusterMasters {
 /// Prints a line on stderr, so that stdout has nothing but a secret or a table.
 pub(super) fn note(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// Returns the result of a change. It prints nothing for people, because they have read the report on stderr.
+pub(super) fn change_result(done: &str) -> OutputTable {
+    OutputTable::report("", serde_json::json!({ "done": done }))
 }
 
 impl UserTargetOptions {
@@ -167,10 +169,10 @@ impl UserTargetOptions {
 
 impl UserTarget {
     /// Applies a change, and reports it as `done`.
-    pub(super) async fn edit(&self, edit: &UserEdit, done: &str) -> Result<()> {
+    pub(super) async fn edit(&self, edit: &UserEdit, done: &str) -> Result<OutputTable> {
         let brokers = self.apply(edit).await?;
         self.report(done, &brokers);
-        Ok(())
+        Ok(change_result(done))
     }
 
     /// Applies a change without a report, and returns where it did.

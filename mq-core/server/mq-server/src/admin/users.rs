@@ -97,30 +97,36 @@ struct QuotaFlags {
     connections: Option<u64>,
 }
 
-pub(crate) async fn user(command: &UserCommand) -> Result<()> {
+/// Prints the result before it makes any further request, so that a new secret is not lost.
+pub(crate) async fn user(command: &UserCommand, output: OutputFormat) -> Result<()> {
     let target = command.target.open().await?;
-    let output = command.target.output;
     match &command.command {
         UserSubcommand::Add { name, is_super, secret } => add(&target, name, *is_super, secret, output).await,
-        UserSubcommand::Apply { file, keep } => user_manifest::apply(&target, file, keep.unwrap_or_default()).await,
+        UserSubcommand::Apply { file, keep } => {
+            user_manifest::apply(&target, file, keep.unwrap_or_default()).await?.print(output)
+        }
         UserSubcommand::List => return list(&target).await?.print(output),
-        UserSubcommand::Disable { name } => set_status(&target, name, UserStatus::Disabled, "disabled").await,
-        UserSubcommand::Enable { name } => set_status(&target, name, UserStatus::Enabled, "enabled").await,
+        UserSubcommand::Disable { name } => {
+            set_status(&target, name, UserStatus::Disabled, "disabled").await?.print(output)
+        }
+        UserSubcommand::Enable { name } => {
+            set_status(&target, name, UserStatus::Enabled, "enabled").await?.print(output)
+        }
         UserSubcommand::Rotate { name, keep, secret } => {
             rotate(&target, name, keep.unwrap_or_default(), secret, output).await
         }
         UserSubcommand::Remove { name, confirmation } => {
             ensure!(!target.users(Some(name)).await?.is_empty(), "there is no user {name} {}", target.description());
             confirmation.wait_for("This deletes the user and its access list", name)?;
-            target.edit(&UserEdit::Delete(name.clone()), &format!("user {name} is removed")).await?;
+            let removed = target.edit(&UserEdit::Delete(name.clone()), &format!("user {name} is removed")).await?;
             update_saved_credentials(&target, None, |saved| saved == Some(name));
-            Ok(())
+            removed.print(output)
         }
         UserSubcommand::Quota { name, limits } => {
             let QuotaFlags { messages_per_second, bytes_per_second, connections } = *limits;
             let quotas = Quotas { messages_per_second, bytes_per_second, connections };
             let change = UserChange { username: name.clone(), quotas, ..UserChange::default() };
-            target.edit(&UserEdit::Change(change), &format!("the quotas of {name} are changed")).await
+            target.edit(&UserEdit::Change(change), &format!("the quotas of {name} are changed")).await?.print(output)
         }
     }?;
     target.ensure_complete().await
@@ -174,7 +180,7 @@ async fn rotate(
     Ok(())
 }
 
-async fn set_status(target: &UserTarget, name: &str, status: UserStatus, state: &str) -> Result<()> {
+async fn set_status(target: &UserTarget, name: &str, status: UserStatus, state: &str) -> Result<OutputTable> {
     let user = UserInfo { username: name.to_owned(), user_status: Some(status.to_string()), ..UserInfo::default() };
     target.edit(&UserEdit::Update(user), &format!("user {name} is {state}")).await
 }
@@ -230,12 +236,12 @@ impl SecretSource {
         read_secret(path, "the file of --secret-file")
     }
 
-    /// Prints a generated secret if some broker may have taken it, and returns the outcome of the change.
-    fn show(&self, outcome: Result<()>, name: &str, secret: &Secret, output: OutputFormat) -> Result<()> {
+    /// Prints the result of the change, or a generated secret if some broker may have taken it. Fails if the change has failed.
+    fn show(&self, outcome: Result<OutputTable>, name: &str, secret: &Secret, output: OutputFormat) -> Result<()> {
         let may_have_happened =
             |error: &anyhow::Error| error.downcast_ref::<ClientError>().is_some_and(ClientError::may_have_happened);
         if self.secret_file.is_some() || outcome.as_ref().is_err_and(|error| !may_have_happened(error)) {
-            return outcome;
+            return outcome?.print(output);
         }
         note("the secret key is shown only this once:");
         let line = match output {
@@ -243,7 +249,7 @@ impl SecretSource {
             OutputFormat::Json => serde_json::json!({ "accessKey": name, "secretKey": secret.expose() }).to_string(),
         };
         writeln!(std::io::stdout(), "{line}").context("cannot print the secret key; `mq user rotate` makes another")?;
-        outcome.context(
+        outcome.map(drop).context(
             "some brokers may lack this secret key: repeat the command for them with --broker and --secret-file",
         )
     }

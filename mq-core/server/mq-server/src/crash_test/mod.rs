@@ -8,13 +8,14 @@ mod service;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
+use serde_json::json;
 
 use self::plan::{Crash, CrashPlan, CrashSequence};
 use self::round::{Round, RoundResult, Subscriptions};
 use self::service::ScriptError;
-use crate::admin::parse_duration;
+use crate::admin::{OutputTable, parse_duration};
 use crate::banner::print_line;
 
 /// Each command runs in `sh`, and gets the address of the test's name server in NAMESRV_ADDR.
@@ -58,14 +59,14 @@ impl CrashTestOptions {
     }
 }
 
-/// Fails at the first round whose check fails, because the data of later rounds may depend on it.
-pub(crate) async fn run(options: &CrashTestOptions) -> Result<()> {
+/// The command fails at the first round whose check fails, because the data of later rounds may depend on it.
+pub(crate) async fn run(options: &CrashTestOptions) -> Result<OutputTable> {
     // The commands have process groups of their own, which end when the test is dropped.
     let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::AlwaysFinishShutdown)?;
     shutdown.run_until_cancelled(Box::pin(run_rounds(options))).await.context("the crash test was interrupted")?
 }
 
-async fn run_rounds(options: &CrashTestOptions) -> Result<()> {
+async fn run_rounds(options: &CrashTestOptions) -> Result<OutputTable> {
     print_line("Running the service without a crash, to learn its crash points.");
     let learning = Round::start(options, Subscriptions::new()).await?;
     let (visits, subscriptions) = Box::pin(learning.learn()).await.context("the round without a crash has failed")?;
@@ -107,8 +108,15 @@ async fn run_rounds(options: &CrashTestOptions) -> Result<()> {
                 {
                     print_line(format_args!("\nThe usual cause at this point: {mistake}."));
                 }
-                print_line(format_args!("\nTo repeat it: {}", options.command_for(&crashes)?));
-                bail!("after a crash at {crashes}, {}", crate::format_error(&error));
+                let repeat = options.command_for(&crashes)?;
+                let document = json!({
+                    "passed": passed,
+                    "unreached": unreached,
+                    "failedCrash": crashes.to_string(),
+                    "repeat": repeat,
+                });
+                let failure = format!("after a crash at {crashes}, {}", crate::format_error(&error));
+                return Ok(OutputTable::report(format!("\nTo repeat it: {repeat}"), document).failures(vec![failure]));
             }
         }
     }
@@ -118,6 +126,7 @@ async fn run_rounds(options: &CrashTestOptions) -> Result<()> {
          and check the names in --at",
         passed + unreached
     );
-    print_line(format_args!("The check has passed after {passed} of {} planned crashes.", passed + unreached));
-    Ok(())
+    let text = format!("The check has passed after {passed} of {} planned crashes.", passed + unreached);
+    let document = json!({"passed": passed, "unreached": unreached, "failedCrash": null, "repeat": null});
+    Ok(OutputTable::report(text, document))
 }

@@ -275,7 +275,7 @@ impl<'a> Round<'a> {
         }
         for key in keys.iter().take(MAX_TIMELINES) {
             print_line(format_args!("\nThe timeline of {key}:"));
-            admin::print_timeline(&self.admin.explain(key, None).await?)?;
+            admin::print_timeline(&self.admin.explain(key, None).await?);
         }
         if keys.len() > MAX_TIMELINES {
             print_line(format_args!("\n{} more keys have a timeline.", keys.len() - MAX_TIMELINES));

@@ -1,6 +1,6 @@
 //! `mq doctor`: checks this machine for what a broker needs, and says how to fix it.
 //!
-//! `facts` reads the machine, `checks` decides, `security` and `tier` do both for their subjects, and this file prints. Nothing is changed,
+//! `facts` reads the machine, `checks` decides, `security` and `tier` do both for their subjects, and this file reports. Nothing is changed,
 //! but a small file that measures the disk is written and removed again.
 
 mod checks;
@@ -8,13 +8,12 @@ mod facts;
 mod security;
 mod tier;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
 use crate::admin::OutputTable;
 use crate::arguments::{BrokerConfigOptions, NAMESRV_PORT};
-use crate::output::OutputFormat;
 use crate::security::ServerSecurityFlags;
 use crate::{nodes, settings};
 
@@ -28,8 +27,6 @@ pub(crate) struct DoctorOptions {
     /// The port of a name server on this machine [default: 9876 or the store's own, or none if the settings or --namesrv name the name servers].
     #[arg(long)]
     namesrv_port: Option<u16>,
-    #[arg(long, value_enum, default_value = "table")]
-    output: OutputFormat,
     #[command(flatten)]
     security: ServerSecurityFlags,
 }
@@ -68,8 +65,8 @@ impl CheckResult {
     }
 }
 
-/// Fails if a check fails. Warnings are only printed.
-pub(crate) fn run(options: &DoctorOptions) -> Result<()> {
+/// The command fails if a check fails. Warnings are only printed.
+pub(crate) fn run(options: &DoctorOptions) -> Result<OutputTable> {
     let mut config = settings::load_with_name_servers(&options.store, options.namesrv.as_deref())?;
     options.security.apply(&mut config.security_settings);
     settings::find_own_address(&mut config);
@@ -81,10 +78,9 @@ pub(crate) fn run(options: &DoctorOptions) -> Result<()> {
     let mut findings = checks::all(&system);
     findings.extend(security::all(&config));
     findings.extend(tier::check(&config, system.segments == 0));
-    table(&findings).document(serde_json::to_value(&findings)?).print(options.output)?;
     let failed = findings.iter().filter(|finding| finding.verdict == CheckStatus::Fail).count();
-    ensure!(failed == 0, "{failed} of {} checks failed", findings.len());
-    Ok(())
+    let failure = (failed > 0).then(|| format!("{failed} of {} checks failed", findings.len()));
+    Ok(table(&findings).document(serde_json::to_value(&findings)?).failures(failure.into_iter().collect()))
 }
 
 fn table(findings: &[CheckResult]) -> OutputTable {

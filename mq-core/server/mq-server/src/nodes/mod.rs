@@ -10,14 +10,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use mq_admin::Admin;
 use mq_broker::{BrokerConfig, edit_user_table, read_user_table};
-use mq_client::{ClientOptions, SecurityOptions};
+use mq_client::ClientOptions;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::arguments::UpOptions;
 use crate::endpoint::{EndpointAddress, NodeFiles, StoreEndpoint};
-use crate::{banner, console, dns, security, servers, settings};
+use crate::{banner, console, dns, relay, security, servers, settings};
 pub(crate) use child::end_with_parent;
 use child::{ChildServerSpec, ReadyAndStopTokens};
 pub(crate) use layout::MAX_BROKERS;
@@ -30,8 +30,9 @@ const SLOW_START: Duration = Duration::from_secs(30);
 
 /// Runs `mq up`, with one node or with several.
 pub(crate) async fn up(options: &UpOptions) -> Result<()> {
+    let database = options.database.as_deref().map(relay::embedded_database).transpose()?;
     if options.nodes == 1 && options.brokers == 1 {
-        return servers::up(options).await;
+        return servers::up(options, database).await;
     }
     let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let mut config = settings::load(&options.store)?;
@@ -62,19 +63,27 @@ pub(crate) async fn up(options: &UpOptions) -> Result<()> {
     let is_ready = CancellationToken::new();
     let mut name_servers = Supervisor::start(layout.name_server_specs(), &is_ready);
     let mut replicas = Supervisor::start(layout.replica_specs(), &is_ready);
-    let announced = async {
+    let starting = async {
         for group in &groups {
             wait_until_in_sync(&config, &layout.name_servers(), group, options.nodes).await?;
         }
         is_ready.cancel();
+        anyhow::Ok(())
+    };
+    let serving = async {
+        let Some(started) = shutdown.run_until_cancelled(starting).await else { return Ok(()) };
+        started?;
         // The servers have their ports by now, so the console cannot take one of them.
         let _console = console::start_embedded(options, &config, layout.name_servers());
+        if let Some(database) = database {
+            return relay::run_embedded(database, &config, layout.name_servers(), &shutdown).await;
+        }
         banner::print_line("ready");
-        std::future::pending().await
+        shutdown.cancelled().await;
+        Ok(())
     };
     let ended = tokio::select! {
-        () = shutdown.cancelled() => Ok(()),
-        failed = announced => failed,
+        served = serving => served,
         failed = name_servers.failure() => failed,
         failed = replicas.failure() => failed,
     };
@@ -130,10 +139,7 @@ fn bootstrap_group(layout: &NodeLayout, node: usize, root: &Path) -> Result<()> 
 }
 
 async fn wait_until_in_sync(config: &BrokerConfig, name_servers: &str, group: &str, nodes: usize) -> Result<()> {
-    let security = match NodeFiles::of(config) {
-        Some(node) if config.security.tls_mode().connects_with_tls() => node.client_options()?,
-        _ => SecurityOptions::default(),
-    };
+    let security = NodeFiles::own_client_options(config)?;
     let admin = Admin::new(ClientOptions::new(name_servers).security(security))?;
     let mut warn_at = Some(Instant::now() + SLOW_START);
     while !is_in_sync(&admin, group, nodes).await {

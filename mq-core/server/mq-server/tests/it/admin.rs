@@ -28,7 +28,7 @@ impl AdminCli {
     }
 
     pub(crate) fn run(&self, words: &str) -> (bool, String, String) {
-        let mut arguments = vec!["admin", "--namesrv", &self.name_server, "--output", "json"];
+        let mut arguments = vec!["admin", "--namesrv", &self.name_server, "--json"];
         arguments.extend(words.split(' '));
         run_mq(&arguments)
     }
@@ -77,7 +77,7 @@ fn admin_shows_and_changes_topics_groups_offsets_messages_and_settings() {
 
 /// Every message is shown once, as it comes, also of a topic that did not exist yet; Ctrl-C ends it.
 fn tail(cli: &AdminCli, directory: &Path) {
-    let watch = ["admin", "--namesrv", &cli.name_server, "--output", "json", "message", "read", "news", "--watch"];
+    let watch = ["admin", "--namesrv", &cli.name_server, "--json", "message", "read", "news", "--watch"];
     let mut all_watching = [&[][..], &["--from", "end"]].map(|from| {
         let errors = directory.join("watching");
         let watching = MqProcess::start_with_stderr(&[&watch[..], from].concat(), &errors);
@@ -288,7 +288,7 @@ fn manual_operations(cli: &AdminCli, directory: &Path) {
     cli.json(&format!("broker allow-writes {broker}"));
     assert_eq!(column(&cli.json("topic route parcels"), "perm"), ["rw"]);
     cli.json("namesrv set orderMessageEnable=true");
-    assert_eq!(cli.json("namesrv config orderMessageEnable")[0]["value"], "true");
+    assert_eq!(cli.json("namesrv config orderMessageEnable")[0]["value"], true);
     cli.json("topic delete parcels --yes");
     let mut watching =
         MqProcess::start(&["admin", "--namesrv", &cli.name_server, "--watch", "1", "kv", "list", "none"]);
@@ -310,17 +310,13 @@ async fn send(name_server: &str) -> Vec<SendReceipt> {
 fn messages(cli: &AdminCli, receipts: &[SendReceipt]) {
     let status = cli.json("topic status orders");
     assert_eq!(column(&status, "messages"), [5, 5]);
-    let value = |fields: &Value, name: &str| {
-        let value_of = |row: &&Value| row["field"] == name;
-        fields.as_array().expect("rows").iter().find(value_of).map(|row| row["value"].clone())
-    };
     let first = cli.json(&format!("message get {}", receipts[0].offset_message_id));
-    assert_eq!(value(&first, "body"), Some("order 0".into()));
-    assert_eq!(value(&first, "KEYS"), Some("no-0".into()));
+    assert_eq!(first["body"], "order 0");
+    assert_eq!(first["properties"]["KEYS"], "no-0");
     let found = cli.wait_until("message query orders no-3", |found| !found.as_array().expect("rows").is_empty());
     assert_eq!(column(&found, "body"), ["order 3"]);
     let same = cli.json(&format!("message get {} --topic orders", receipts[3].message_id));
-    assert_eq!(value(&same, "body"), Some("order 3".into()));
+    assert_eq!(same["body"], "order 3");
     assert!(cli.expect_error("message query orders nothing").contains("has the key nothing"));
     let trace = cli.wait_for_json(&format!("message trace --id {}", receipts[0].message_id));
     assert_eq!(
@@ -378,7 +374,7 @@ fn groups(cli: &AdminCli, runtime: &tokio::runtime::Runtime) {
     assert_eq!(column(&clients, "model"), ["CLUSTERING"]);
     assert_eq!(column(&clients, "protocol"), ["remoting"]);
     assert_eq!((&clients[0]["language"], &clients[0]["version"]), (&json!("RUST"), &json!("5.3.3")));
-    assert!(clients[0]["subscriptions"].as_str().expect("text").contains("orders:*"), "{clients}");
+    assert!(clients[0]["subscriptions"].as_array().expect("a list").contains(&json!("orders:*")), "{clients}");
     let status = cli.json("group status packers");
     let row = status.as_array().expect("rows").iter().find(|row| row["topic"] == "orders").expect("listed");
     assert_eq!((&row["queues"], &row["failed_in_an_hour"]), (&json!(2), &json!(0)));
@@ -411,7 +407,7 @@ fn groups(cli: &AdminCli, runtime: &tokio::runtime::Runtime) {
         (&health[0]["lag"], &health[0]["pending_half_messages"], &health[0]["timers"]),
         (&json!(10), &json!(0), &json!(0))
     );
-    assert!(health[0]["disk_free"].as_str().is_some_and(|free| free.ends_with("iB")), "{health}");
+    assert!(health[0]["disk_free"].as_u64().is_some_and(|free| free > 0), "{health}");
     overviews_fit_the_terminal(cli);
     skip_one(cli, progress);
     cli.json("offset skip packers orders --apply");
@@ -443,9 +439,9 @@ fn brokers(cli: &AdminCli) {
     assert!(column(&status, "stat").contains(&"msgPutTotalTodayNow".into()), "{status}");
     assert!(cli.expect_error("broker status --broker nobody").contains("there is no broker nobody; there are "));
     let key = |key: &str| cli.json(&format!("broker config {key}"))[0]["value"].clone();
-    assert_eq!(key("fileReservedTime"), "72");
+    assert_eq!(key("fileReservedTime"), 72);
     cli.json("broker set fileReservedTime=48");
-    assert_eq!(key("fileReservedTime"), "48");
+    assert_eq!(key("fileReservedTime"), 48);
 }
 
 fn keys(cli: &AdminCli) {

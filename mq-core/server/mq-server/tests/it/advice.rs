@@ -67,7 +67,7 @@ impl StoreFixture {
 
     /// The advice of each finding, by the file that it is about.
     fn advice(&self) -> BTreeMap<PathBuf, RepairAdvice> {
-        let (_, output) = self.run(&["store", "verify", "--output", "json"]);
+        let (_, output) = self.run(&["store", "verify", "--json"]);
         let report = output.lines().take_while(|line| *line != "}").chain(["}"]).collect::<Vec<_>>().join("\n");
         let report: serde_json::Value =
             serde_json::from_str(&report).unwrap_or_else(|error| panic!("{error}: {output}"));

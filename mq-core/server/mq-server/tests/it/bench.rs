@@ -15,7 +15,7 @@ fn bench(arguments: &[&str]) -> Value {
     let output = Command::new(env!("CARGO_BIN_EXE_mq"))
         .arg("bench")
         .args(arguments)
-        .args(["--output", "json"])
+        .args(["--json"])
         .stderr(Stdio::inherit())
         .output()
         .expect("mq starts");

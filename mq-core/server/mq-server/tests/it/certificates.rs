@@ -158,7 +158,7 @@ fn doctor_reports_expiry_permissive_modes_and_readable_keys() {
     operator.add_admin();
     let warnings = |flags: &str| {
         let (_, output, _) =
-            operator.run(&format!("doctor --store @store --port 0 --namesrv-port 0 --output json {NODE} {flags}"));
+            operator.run(&format!("doctor --store @store --port 0 --namesrv-port 0 --json {NODE} {flags}"));
         let findings: Vec<Value> = serde_json::from_str(&output).unwrap();
         let subjects =
             findings.iter().filter(|finding| finding["verdict"] != "OK").filter_map(|finding| finding["what"].as_str());

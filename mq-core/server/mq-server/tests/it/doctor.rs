@@ -12,7 +12,7 @@ fn running_broker_is_detected_by_its_lock_and_ports() {
     let path = store.to_str().expect("a plain path");
     let running = MqProcess::up(&store, &[]);
     let [port, names] = [running.broker(), running.address("name server")].map(|address| address.port().to_string());
-    let arguments = ["doctor", "--store", path, "--port", &port, "--namesrv-port", &names, "--output", "json"];
+    let arguments = ["doctor", "--store", path, "--port", &port, "--namesrv-port", &names, "--json"];
     let (_, output, _) = run_mq(&arguments);
     let findings: Vec<serde_json::Value> = serde_json::from_str(&output).expect("JSON");
     let verdict = |what: &str, text: &str| {
@@ -35,17 +35,8 @@ fn async_flush_is_reported_only_where_it_applies() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = directory.path().to_str().expect("a plain path");
     for (role, warns) in [("brokerRole=ASYNC_MASTER", true), ("brokerRole=SYNC_MASTER", false)] {
-        let (_, output, _) = run_mq(&[
-            "doctor",
-            "--store",
-            store,
-            "--set",
-            "flushDiskType=ASYNC_FLUSH",
-            "--set",
-            role,
-            "--output",
-            "json",
-        ]);
+        let (_, output, _) =
+            run_mq(&["doctor", "--store", store, "--set", "flushDiskType=ASYNC_FLUSH", "--set", role, "--json"]);
         assert!(output.contains("fdatasync"), "{output}");
         assert_eq!(output.contains("set flushDiskType=SYNC_FLUSH"), warns, "{role}: {output}");
     }

@@ -23,7 +23,7 @@ const GROUP: &str = "order-service";
 
 fn explain(mq: &MqProcess, key: &str) -> Value {
     let names = mq.address("name server").to_string();
-    let (success, output, error) = run_mq(&["explain", "--namesrv", &names, key, "--output", "json"]);
+    let (success, output, error) = run_mq(&["explain", "--namesrv", &names, key, "--json"]);
     let response: Value = serde_json::from_str(&output).expect("JSON, whatever the status");
     assert_eq!(success, response["timeline"] != serde_json::json!([]), "{response}: {error}");
     response
@@ -50,9 +50,9 @@ fn wait_until_missing(mq: &MqProcess, key: &str, stage: &str, why: &str) -> Valu
     response
 }
 
-/// Checks that the commands and flags in a suggested fix exist. `txn-relay` has its own tests.
+/// Checks that the commands and flags in a suggested fix exist.
 fn assert_commands_exist(fix: &str) {
-    for command in fix.split('`').skip(1).step_by(2).filter(|command| !command.starts_with("txn-relay ")) {
+    for command in fix.split('`').skip(1).step_by(2) {
         let first_choice = |word| str::split(word, '|').next().unwrap_or_default();
         let words: Vec<&str> = command.split(' ').skip(1).map(first_choice).chain(["--help"]).collect();
         let (success, _, error) = run_mq(&words);
@@ -77,7 +77,7 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
     let (_, output, error) = run_mq(&["explain", "--namesrv", &names, "--key", "order-7"]);
     assert!(
         output.contains("missing: half message: no half message and no message")
-            && output.contains("txn-relay list --key order-7")
+            && output.contains("mq outbox list --key order-7")
             && error.contains("error: nothing is known of order-7"),
         "{error}"
     );
@@ -112,7 +112,7 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
     wait_until_missing(&mq, "order-7", "delivery", "packets failed it");
     succeeds.store(true, Ordering::Relaxed);
     let timeout = TIMEOUT.as_secs().to_string();
-    let waited = run_mq(&["explain", "--namesrv", &names, "order-7", "--wait", &timeout, "--output", "json"]);
+    let waited = run_mq(&["explain", "--namesrv", &names, "order-7", "--wait", &timeout, "--json"]);
     let done: Value = serde_json::from_str(&waited.1).expect("JSON");
     assert_eq!((&done["waiting"], &done["missing"]), (&serde_json::json!([]), &serde_json::json!([])), "{done}");
     let explanation = stages(&done, "timeline");
@@ -201,8 +201,7 @@ fn different_filters_of_a_group_are_named_with_their_clients() {
         let text = eventually_blocking(key, || matching(explain(&mq, key).to_string(), |text| text.contains(&filters)));
         assert_eq!(text.contains("not for packets"), !is_wanted, "{text}");
     }
-    let (_, clients, error) =
-        run_mq(&["admin", "--namesrv", &names, "group", "clients", "packets", "--output", "json"]);
+    let (_, clients, error) = run_mq(&["admin", "--namesrv", &names, "group", "clients", "packets", "--json"]);
     assert!(clients.contains("ORDERS:paid") && clients.contains("ORDERS:refunded"), "{clients}{error}");
     for member in members {
         runtime.block_on(member.shut_down());
@@ -243,7 +242,7 @@ fn resent_dead_letter_reaches_only_its_group() {
     assert!(fix.contains("mq admin message resend packets --key "), "{fix}");
     let command = fix.split('`').nth(1).expect("a command").split(' ').skip(1);
     let admin_json = |words: &[&str]| -> Value {
-        let (success, output, error) = run_mq(&[&["admin", "--namesrv", &names, "--output", "json"], words].concat());
+        let (success, output, error) = run_mq(&[&["admin", "--namesrv", &names, "--json"], words].concat());
         assert!(success, "{words:?}: {error}");
         serde_json::from_str(&output).expect("JSON")
     };
@@ -325,7 +324,8 @@ fn delayed_messages_show_their_due_time() {
         builder.concurrent(|_| std::future::ready(ConsumeAction::RetryAfterLevel(18))).start().await.expect("valid")
     });
     // The time from the step that began the wait to the reported due time.
-    let waits = |step: &Value, end: &Value| end.as_i64().zip(step["at"].as_i64()).map(|(end, at)| end - at);
+    let millis = |time: &Value| Some(time.as_str()?.parse::<jiff::Timestamp>().ok()?.as_millisecond());
+    let waits = |step: &Value, end: &Value| millis(end).zip(millis(&step["at"])).map(|(end, at)| end - at);
     for key in ["by-timer", "by-level"] {
         let explanation = eventually_blocking(format!("{key} is in the index"), || {
             matching(explain(&mq, key), |explanation| explanation["timeline"] != serde_json::json!([]))
@@ -438,7 +438,7 @@ fn explanation_needs_no_right_on_a_retry_topic_that_does_not_exist() {
     ] {
         operator.eventually_succeed(&format!("admin {line} -n {names}"));
     }
-    let explain = format!("explain order-7 -n {names} --access-key support --secret-key-file @secret --output json");
+    let explain = format!("explain order-7 -n {names} --access-key support --secret-key-file @secret --json");
     let explanation: Value = serde_json::from_str(&operator.eventually_succeed(&explain)).unwrap();
     assert_eq!(explanation["missing"][0]["remedy"]["group"], "g", "{explanation}");
 }

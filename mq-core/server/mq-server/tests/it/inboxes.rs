@@ -79,7 +79,7 @@ fn inbox_skips_after_a_reset_but_not_on_repeat() {
     });
 
     let repeat = |words: &str| -> Vec<(Value, Value)> {
-        let (success, output, error) = admin(&format!("--output json message repeat packets {words}"));
+        let (success, output, error) = admin(&format!("--json message repeat packets {words}"));
         assert!(success, "{words}: {error}");
         let rows: Vec<Value> = serde_json::from_str(&output).expect("rows");
         rows.into_iter().map(|row| (row["keys"].clone(), row["result"].clone())).collect()
@@ -133,7 +133,7 @@ fn repeat_finds_each_message_once_when_one_is_stored_twice() {
         packets_consumer(&names, &database).start().await.expect("valid")
     });
     let repeated = |words: &[&str]| -> BTreeSet<String> {
-        let before = ["admin", "--namesrv", &names, "--output", "json", "message", "repeat", "packets"];
+        let before = ["admin", "--namesrv", &names, "--json", "message", "repeat", "packets"];
         let (success, output, error) = run_mq(&[&before[..], words].concat());
         assert!(success, "{words:?}: {error}");
         let rows: Vec<Value> = serde_json::from_str(&output).expect("rows");

@@ -15,6 +15,7 @@ mod doctor;
 mod explain;
 mod grpc;
 mod inboxes;
+mod json_output;
 mod messages;
 mod metrics;
 mod nodes;

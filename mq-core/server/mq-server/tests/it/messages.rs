@@ -11,8 +11,7 @@ fn cli_of(mq: &MqProcess) -> AdminCli {
 
 /// Fetches the message whose receipt is the first row of `sent`.
 fn body_of(cli: &AdminCli, sent: &Value) -> Value {
-    let fields = cli.json(&format!("message get {}", sent[0]["offset_id"].as_str().unwrap()));
-    fields.as_array().unwrap().iter().find(|row| row["field"] == "body").unwrap()["value"].clone()
+    cli.json(&format!("message get {}", sent[0]["offset_id"].as_str().unwrap()))["body"].clone()
 }
 
 #[test]
@@ -25,7 +24,7 @@ fn body_is_read_unchanged_from_a_file_or_standard_input() {
     std::fs::write(&file, "from a\nfile").unwrap();
     let sent = cli.json(&format!("message send orders --body-file {}", file.display()));
     assert_eq!(body_of(&cli, &sent), json!("from a\nfile"));
-    let send = ["admin", "-n", &cli.name_server, "--output", "json", "message", "send", "orders", "-"];
+    let send = ["admin", "-n", &cli.name_server, "--json", "message", "send", "orders", "-"];
     let (success, sent, error) = run_mq_with_input(&send, "piped");
     assert!(success, "{error}");
     assert_eq!(body_of(&cli, &serde_json::from_str(&sent).unwrap()), json!("piped\n"));

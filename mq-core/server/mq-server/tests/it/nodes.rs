@@ -263,7 +263,7 @@ mod several_names {
         let two = LocalCluster::up_with(directory.path(), "--brokers=2");
         two.retry_until_success("topic create T");
         two.retry_until_success("message send T x --key first --broker broker-b");
-        let (_, findings, _) = run_mq(&["doctor", "--store", directory.path().to_str().unwrap(), "--output", "json"]);
+        let (_, findings, _) = run_mq(&["doctor", "--store", directory.path().to_str().unwrap(), "--json"]);
         let name_server = format!("{} for the name server is in use", two.cli.name_server);
         assert!(findings.contains("is open in another process") && findings.contains(&name_server), "{findings}");
         assert!(two.mq.stop().success());
@@ -287,7 +287,7 @@ mod several_names {
         cluster.retry_until_success("topic create T");
         cluster.retry_until_success("message send T x --key later --broker broker-a --delay 2h");
         cluster.retry_until_success("broker drain broker-a --no-wait");
-        let explain = || run_mq(&["explain", "-n", &cluster.cli.name_server, "later", "--output", "json"]).1;
+        let explain = || run_mq(&["explain", "-n", &cluster.cli.name_server, "later", "--json"]).1;
         let output = eventually_blocking("the timer has moved", || {
             matching(explain(), |output| output.contains("moved to broker-b"))
         });

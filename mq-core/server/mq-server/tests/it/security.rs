@@ -78,7 +78,7 @@ impl Operator {
     }
 
     pub(crate) fn json(&self, line: &str) -> Value {
-        serde_json::from_str(&self.succeed(&format!("{line} --output json"))).unwrap()
+        serde_json::from_str(&self.succeed(&format!("{line} --json"))).unwrap()
     }
 
     /// Starts a server, which logs everything to `@LOG`.

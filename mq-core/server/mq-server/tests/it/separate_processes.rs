@@ -69,8 +69,8 @@ fn name_server_with_a_controller_keeps_changed_settings() {
     first.kill();
 
     let second = MqProcess::ready_with_environment(&arguments, &[]);
-    let (settings, _) = admin(&second, "namesrv config orderMessageEnable");
-    assert!(settings.contains("true"), "{settings}");
+    let (settings, _) = admin(&second, "namesrv config orderMessageEnable --json");
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&settings).expect("JSON")[0]["value"], true, "{settings}");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn verify_fails_only_when_the_store_is_damaged() {
     assert!(output.contains("affects topic orders queue 0 offsets 0 to 0"), "{output}");
 
     fs::write(directory.path().join("config/topics.json"), "{").expect("written");
-    let (success, output, _) = run_mq(&["store", "verify", "--store", store, "--output", "json"]);
+    let (success, output, _) = run_mq(&["store", "verify", "--store", store, "--json"]);
     let report: serde_json::Value = serde_json::from_str(&output).expect("JSON");
     assert!(!success && report["damaged"] == true, "{report}");
     let paths: Vec<_> = report["findings"].as_array().expect("a list").iter().map(|one| &one["path"]).collect();

@@ -41,7 +41,7 @@ impl TierFixture {
 
     /// Runs a command that talks to the broker.
     fn run(&self, words: &str) -> (bool, String, String) {
-        run_mq(&words.split(' ').chain(["-n", self.names.as_str(), "--output", "json"]).collect::<Vec<_>>())
+        run_mq(&words.split(' ').chain(["-n", self.names.as_str(), "--json"]).collect::<Vec<_>>())
     }
 
     fn json(&self, words: &str) -> Value {
@@ -196,7 +196,7 @@ fn retention_of_a_topic_is_set_and_reset() {
         let (success, output, error) = fixture.run(&format!("admin topic update ORDERS --retention {retention}"));
         assert!(success, "{error}");
         assert!(output.contains(&format!("retention: {shown}")), "{output}");
-        assert_eq!(fixture.json("admin topic status ORDERS")[0]["retention"], shown);
+        assert_eq!(fixture.json("admin topic status ORDERS")[0]["retention_hours"].as_u64(), expected);
         let configs = fixture.runtime.block_on(async {
             Admin::new(ClientOptions::new(&fixture.names)).unwrap().topic_configs("ORDERS").await.unwrap()
         });
@@ -222,8 +222,7 @@ fn doctor_warns_of_an_empty_master_whose_archive_has_a_history() {
     fixture.wait_uploaded();
     let empty = fixture.directory.path().join("empty").display().to_string();
     for (role, expected) in [("brokerRole=ASYNC_MASTER", "WARN"), ("brokerRole=SLAVE", "OK")] {
-        let (_, output, error) =
-            run_mq(&["doctor", "-c", &fixture.conf, "--store", &empty, "--set", role, "--output", "json"]);
+        let (_, output, error) = run_mq(&["doctor", "-c", &fixture.conf, "--store", &empty, "--set", role, "--json"]);
         let findings: Vec<Value> = serde_json::from_str(&output).expect(&error);
         let archive = findings.iter().find(|finding| finding["what"] == "archive").unwrap();
         assert_eq!(archive["verdict"], expected, "{archive}");
@@ -240,7 +239,7 @@ fn doctor_checks_the_bucket_and_the_key_file() {
     for (key, expected) in [("7".repeat(64), "OK"), ("short".to_owned(), "FAIL")] {
         fs::write(&keys, key).unwrap();
         let (_, output, _) =
-            run_mq(&["doctor", "--store", &store, "--set", &settings[0], "--set", &settings[1], "--output", "json"]);
+            run_mq(&["doctor", "--store", &store, "--set", &settings[0], "--set", &settings[1], "--json"]);
         let findings: Vec<Value> = serde_json::from_str(&output).unwrap();
         let archive = findings.iter().find(|finding| finding["what"] == "archive").unwrap();
         assert_eq!(archive["verdict"], expected, "{archive}");
@@ -258,7 +257,7 @@ fn doctor_says_when_a_bucket_has_no_credentials() {
             ("AWS_ACCESS_KEY_ID", key),
             ("AWS_SECRET_ACCESS_KEY", key),
         ];
-        let arguments = ["doctor", "--store", store.path().to_str().unwrap(), "--output", "json"];
+        let arguments = ["doctor", "--store", store.path().to_str().unwrap(), "--json"];
         let (_, output, _) = run_mq_with_environment(&arguments, &variables);
         assert_eq!(output.contains("credentials are missing"), key.is_empty(), "{output}");
     }

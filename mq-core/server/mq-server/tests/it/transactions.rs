@@ -8,6 +8,7 @@ use std::time::Duration;
 use mq_admin::Admin;
 use mq_client::{ClientError, ClientOptions, HalfReceipt, Message, Producer, TransactionCheck, Verdict};
 use mq_protocol::body::{TxnResumeAllRequest, TxnResumeAllResult};
+use mq_protocol::transaction::{TxnActor, TxnEventKind};
 use mq_test_support::{eventually_blocking, matching};
 use serde_json::{Value, json};
 
@@ -65,7 +66,7 @@ impl TxnFixture {
     }
 
     fn arguments<'a>(&'a self, words: &'a str) -> Vec<&'a str> {
-        let mut arguments = vec!["admin", "--namesrv", &self.names, "--output", "json", "txn"];
+        let mut arguments = vec!["admin", "--namesrv", &self.names, "--json", "txn"];
         arguments.extend(words.split(' '));
         arguments
     }
@@ -120,9 +121,12 @@ impl TxnFixture {
 }
 
 fn history_text(shown: &Value) -> String {
-    let events: Vec<mq_protocol::transaction::TxnEvent> =
-        serde_json::from_value(shown["history"].clone()).expect("events");
-    events.iter().map(|event| format!("{}: {}", event.by, event.kind)).collect::<Vec<_>>().join("\n")
+    let line = |event: &Value| {
+        let by: TxnActor = serde_json::from_value(event["by"].clone()).expect("an actor");
+        let kind: TxnEventKind = serde_json::from_value(event["kind"].clone()).expect("a kind");
+        format!("{by}: {kind}")
+    };
+    shown["history"].as_array().expect("events").iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
 fn audit(directory: &Path) -> Vec<(String, String, String)> {
@@ -144,7 +148,7 @@ fn manual_check_and_resolve_are_audited() {
     assert_eq!((&row["half"], &row["state"], &row["transactionId"]), (&json!(number), &json!("open"), &json!(id)));
     assert_eq!((&row["group"], &row["topic"], &row["keys"]), (&json!(GROUP), &json!("ORDER_PAID"), &json!("order-1")));
     assert_eq!((&row["checks"], &row["maxChecks"]), (&json!(0), &json!(2)));
-    assert!(row["client"].is_string() && row["nextCheckAt"].is_number() && row["storedAt"].is_number(), "{row}");
+    assert!(row["client"].is_string() && row["nextCheckAt"].is_string() && row["storedAt"].is_string(), "{row}");
     assert_eq!(fixture.rows("list --group others"), json!([]));
     assert_eq!(fixture.rows("list --topic ORDER_PAID --group order-service --limit 1")[0]["half"], json!(number));
 

@@ -130,7 +130,7 @@ fn import_adds_the_accounts_that_are_missing() {
         - {accessKey: admin, secretKey: old-admin-secret, admin: true}\n\
         - {accessKey: legacy, secretKey: old-legacy-secret, topicPerms: ['orders=PUB']}\n";
     fs::write(operator.path("plain_acl.yml"), accounts).unwrap();
-    let (success, output, error) = operator.run("acl import @plain_acl.yml --store @store --output json");
+    let (success, output, error) = operator.run("acl import @plain_acl.yml --store @store --json");
     assert!(success && error.contains("warning: "), "{error}");
     let rows: Value = serde_json::from_str(&output).unwrap();
     assert_eq!([&rows[0]["user"], &rows[0]["result"], &rows[1]["user"]], ["legacy", "added", "admin"]);

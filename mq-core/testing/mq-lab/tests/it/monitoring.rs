@@ -125,7 +125,7 @@ fn prometheus_has_data_for_every_panel_and_alerts_only_after_a_fault() -> Result
         group.retry("the load runs", || run(mq_binary()?, &arguments))?;
     }
     let database = format!("sqlite://{}?mode=rwc", group.directory.path().join("shop.db").display());
-    let arguments = ["--database", &database, "--nameserver", &name_server, "--create-tables"];
+    let arguments = ["--database", &database, "--namesrv", &name_server, "--create-tables"];
     let mut relay = RelayProcess::new(group.directory.path(), &arguments)?;
     relay.start()?;
     insert_row(&database, "default", "{}")?;

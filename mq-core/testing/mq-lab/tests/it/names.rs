@@ -145,7 +145,7 @@ fn health_counts_a_retry_that_waits_in_a_delay_level() {
 
     cluster.mq(&["admin", "broker", "stop-writes", "broker-b"]).unwrap();
     for (name, retries) in [("broker-a", 0), ("broker-b", 1)] {
-        let health = cluster.mq(&["admin", "broker", "health", "--broker", name, "--output", "json"]).unwrap();
+        let health = cluster.mq(&["admin", "broker", "health", "--broker", name, "--json"]).unwrap();
         assert_eq!(serde_json::from_str::<Value>(&health).unwrap()[0]["retries"], retries, "{health}");
     }
 }

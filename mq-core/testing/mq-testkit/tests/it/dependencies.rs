@@ -58,11 +58,13 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "mq-admin",
             "mq-bench",
             "mq-console",
+            "txn-sdk",
+            "txn-relay",
             EMBEDDED,
         ],
     ),
     ("txn-sdk", &["mq-protocol", "mq-auth", "mq-process", "mq-client"]),
-    ("txn-relay", &["mq-protocol", "mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
+    ("txn-relay", &["mq-protocol", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("shop-platform", &["mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("shop-simulators", &["mq-net", "shop-platform"]),
     ("shop-analytics", &["mq-process", "txn-sdk", "shop-platform"]),
@@ -315,14 +317,43 @@ fn published_crates_depend_only_on_published_versions() {
     }
 }
 
-#[test]
-fn embedded_broker_needs_few_packages() {
+/// Returns the name and the version of each package that a build with these arguments compiles.
+fn compiled_packages(arguments: &str) -> BTreeSet<Vec<String>> {
     // `cargo metadata` would add the features that other crates of the workspace enable.
-    let arguments = ["tree", "--offline", "--package", EMBEDDED, "--edges", "normal,build", "--prefix", "none"];
-    let output = cargo_command().args(arguments).output().unwrap();
+    let mut command = cargo_command();
+    command.args(["tree", "--offline", "--edges", "normal,build", "--prefix", "none"]);
+    let output = command.args(arguments.split_whitespace()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let tree = String::from_utf8(output.stdout).unwrap();
-    let packages: BTreeSet<Vec<&str>> = tree.lines().map(|line| line.split(' ').take(2).collect()).collect();
+    tree.lines().map(|line| line.split(' ').take(2).map(str::to_owned).collect()).collect()
+}
+
+/// Only the program `mq` joins the broker and the relay. The other crates of the broker are dependencies of these.
+#[test]
+fn broker_crates_know_no_database() {
+    let packages = compiled_packages(
+        "--all-features --package mq-grpc --package mq-namesrv --package mq-embedded --package mq-console --package mq-bench",
+    );
+    assert!(packages.iter().any(|package| package[0] == "mq-store"));
+    for database in ["txn-sdk", "txn-relay", "sqlx-core", "sea-orm", "libsqlite3-sys"] {
+        assert!(packages.iter().all(|package| package[0] != database), "a crate of the broker needs {database}");
+    }
+}
+
+#[test]
+fn demo_has_only_the_driver_of_sqlite() {
+    // The packages of `make demo-build`.
+    let packages = compiled_packages(
+        "--no-default-features --features mq-testkit/faults --package mq-testkit --package mq-server \
+         --package order-service --package flash-sale --package seckill-demo",
+    );
+    let has_package = |name: &str| packages.iter().any(|package| package[0] == name);
+    assert_eq!(["sqlx-sqlite", "sqlx-postgres", "sqlx-mysql"].map(has_package), [true, false, false]);
+}
+
+#[test]
+fn embedded_broker_needs_few_packages() {
+    let packages = compiled_packages(&format!("--package {EMBEDDED}"));
     for optional in ["clap", "object_store", "openraft", "rcgen", "x509-parser"] {
         assert!(packages.iter().all(|package| package[0] != optional), "{EMBEDDED} needs {optional}");
     }

@@ -4,13 +4,8 @@ use std::fs;
 
 use mq_test_support::workspace;
 
-const QUICKSTARTS: [&str; 5] = [
-    "java/Quickstart.java",
-    "go/quickstart/main.go",
-    "python/quickstart.py",
-    "node/quickstart.js",
-    "rust/quickstart/main.rs",
-];
+const QUICKSTARTS: [&str; 4] =
+    ["java/Quickstart.java", "go/quickstart/main.go", "python/quickstart.py", "rust/quickstart/main.rs"];
 
 #[test]
 fn the_grpc_page_shows_each_quickstart_as_it_is() {

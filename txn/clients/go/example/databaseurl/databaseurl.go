@@ -1,4 +1,4 @@
-// Package databaseurl opens a database by the URL that txn-relay takes, so that both can share one setting.
+// Package databaseurl opens a database by the URL that the relay takes, so that both can share one setting.
 package databaseurl
 
 import (

@@ -1,4 +1,4 @@
-"""Inserts a message into the outbox table, in the caller's transaction. Knows no broker: txn-relay reads the table."""
+"""Inserts a message into the outbox table, in the caller's transaction. Knows no broker: the relay reads the table."""
 
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
@@ -11,7 +11,7 @@ from ._message import Body, outbox_row
 
 
 class Publisher:
-    """Publishes as a producer group, which a `txn-relay --group` must name.
+    """Publishes as a producer group, which `mq relay --group` must name.
 
     It holds no connection, so threads and forked processes can share it.
     """

@@ -48,7 +48,7 @@ class Transaction(Protocol):
         return lambda: None
 
 
-MIGRATION_ADVICE = "run Checkback's migration (Django's `migrate`, `checkback.alembic.upgrade` or `txn-relay schema`)"
+MIGRATION_ADVICE = "run Checkback's migration (Django's `migrate`, `checkback.alembic.upgrade` or `mq outbox schema`)"
 
 _OUTBOX_COLUMNS = "producer_group, topic, body, tag, message_keys, properties, delay_ms, order_key"
 _OUTBOX_VALUES = "$group, $topic, $body, $tag, $keys, $properties, $delay_ms, $order_key"

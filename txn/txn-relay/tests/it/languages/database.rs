@@ -6,6 +6,7 @@ use std::process::Command;
 use mq_test_support::{equal, eventually};
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
 use mq_testkit::database_proxy::CuttingProxy;
+use mq_testkit::process::mq_binary;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
 
 pub(super) enum AnyPool {
@@ -120,11 +121,11 @@ impl ServiceDatabase {
     }
 }
 
-/// Returns what `txn-relay schema` prints.
+/// Returns what `mq outbox schema` prints.
 pub(super) fn schema(kind: DatabaseKind, flags: &[&str]) -> String {
     let engine = if kind == DatabaseKind::Postgres { "postgres" } else { "mysql" };
-    let mut command = Command::new(env!("CARGO_BIN_EXE_txn-relay"));
-    let output = command.args(["schema", engine]).args(flags).output().unwrap();
+    let mut command = Command::new(mq_binary().unwrap());
+    let output = command.args(["outbox", "schema", engine]).args(flags).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

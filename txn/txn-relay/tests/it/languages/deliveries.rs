@@ -13,6 +13,13 @@ use super::{in_each_language, on_postgres, test_rows};
 const FAILING_QUERY: &str = "SELECT * FROM no_such_table";
 /// On MySQL, a handler that has caught a deadlock does the same.
 const WRITE_AFTER_ROLLBACK: &str = "ROLLBACK; INSERT INTO effects VALUES ('late')";
+/// The error with which each driver's handler fails a message that has the test `fail`.
+const HANDLER_ERRORS: [&str; 4] = [
+    "java.lang.IllegalStateException: the handler failed",
+    "the business logic failed",
+    "PlannedError: in the handler",
+    "the test has not allowed",
+];
 
 in_each_language!(only_the_bad_message_of_a_batch_fails:
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
@@ -92,6 +99,13 @@ async fn only_the_bad_message_of_a_batch_fails(variant: Variant, kind: DatabaseK
     let responses: Vec<_> = (0..20).flat_map(|number| service.responses_so_far(&number.to_string()).to_vec()).collect();
     let sizes = responses.iter().filter_map(|response| response.strip_prefix("size ")?.parse::<usize>().ok());
     assert!(matches!(sizes.max(), Some(2..=8)), "{responses:?}");
+
+    eventually("`mq explain` names the handler's error", async || {
+        let missing = deployment.admin.explain("message-5", Some(TOPIC)).await.unwrap().missing;
+        let is_named = missing.iter().any(|step| HANDLER_ERRORS.iter().any(|error| step.why.contains(*error)));
+        if is_named { Ok(()) } else { Err(format!("{missing:?}")) }
+    })
+    .await;
 }
 
 async fn ordered_batch_waits_at_its_bad_message(variant: Variant, kind: DatabaseKind) {

@@ -152,7 +152,7 @@ impl Deployment {
 
     /// Prepares a relay of the group. It is given no consumer groups.
     pub(super) fn relay_with(&self, database: &ServiceDatabase, flags: &[&str]) -> RelayProcess {
-        let mut arguments = vec!["--group", GROUP, "--database", &database.url, "--nameserver", &self.name_server];
+        let mut arguments = vec!["--group", GROUP, "--database", &database.url, "--namesrv", &self.name_server];
         arguments.extend_from_slice(flags);
         RelayProcess::new(self.directory.path(), &arguments).unwrap().with_environment(&self.environment)
     }
@@ -161,7 +161,7 @@ impl Deployment {
     pub(super) fn relay_of_shards(&self, shards: &[&ServiceDatabase]) -> RelayProcess {
         let urls: Vec<_> = shards.iter().map(|shard| shard.url.clone()).collect();
         let file = write_shards_config(self.directory.path(), GROUP, &urls).unwrap();
-        let arguments = ["--config", &file, "--nameserver", &self.name_server];
+        let arguments = ["--config", &file, "--namesrv", &self.name_server];
         RelayProcess::new(self.directory.path(), &arguments).unwrap().with_environment(&self.environment)
     }
 

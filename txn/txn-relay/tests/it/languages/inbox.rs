@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use mq_admin::explain::{Explanation, Stage, StepSource};
 use mq_client::{Message, Producer, UnixMillis, Verdict};
 use mq_test_support::{TIMEOUT, equal, eventually, matching};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::database_proxy::ConnectionCutPoint;
+use mq_testkit::names::{NamesCluster, NamesOptions};
 use mq_testkit::service::Variant;
 
 use super::database::ServiceDatabase;
@@ -26,6 +28,7 @@ in_each_variant!(repeated_delivery_changes_the_database_once:
 in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it);
 on_postgres!(delay_does_not_count_as_age);
 in_each_language!(message_has_the_row_of_the_contract);
+in_each_language!(explain_shows_the_row_in_a_cluster_with_users);
 in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage:
     go_gorm(GO_GORM_PREPARED, Postgres),
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
@@ -125,6 +128,21 @@ async fn message_has_the_row_of_the_contract(variant: Variant, kind: DatabaseKin
     // The byte 0xFF, the identity `row#65b7c2b4`, and 16 bytes of the digest.
     let key = "ff726f77233635623763326234281a0583dd085051fc5d92114ba37df1";
     assert_eq!(deployment.database.texts(query).await, [key]);
+}
+
+async fn explain_shows_the_row_in_a_cluster_with_users(variant: Variant, kind: DatabaseKind) {
+    let cluster = NamesCluster::start(NamesOptions { secure: true, ..NamesOptions::default() }).unwrap();
+    let deployment = Deployment::in_cluster(ServiceDatabase::create(kind).await, &cluster);
+    let _relay = deployment.start_relay();
+    let mut service = deployment.consumer(variant, "consume").await;
+    assert_eq!(service.run("commit", "order-1").await, "done");
+    let has_row = |explanation: &Explanation| {
+        let mut steps = explanation.timeline.iter();
+        steps.any(|step| (step.stage, step.source) == (Stage::Inbox, StepSource::Relay))
+            && (explanation.waiting.len(), explanation.missing.len(), explanation.unsearched.len()) == (0, 0, 0)
+    };
+    let explain = async || matching(deployment.admin.explain("order-1", None).await.unwrap(), has_row);
+    eventually("the relay reports the inbox row", explain).await;
 }
 
 async fn only_a_bad_message_becomes_a_dead_letter_in_an_outage(variant: Variant, kind: DatabaseKind) {

@@ -1,13 +1,12 @@
 //! One relay with the JDBC URLs and schemas of services on different engines.
 
-use std::process::Command;
-
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::relay::RelayProcess;
 use url::Url;
 
 use super::database::ServiceDatabase;
 use super::deployment::Deployment;
+use crate::fixture::run;
 
 fn jdbc_url(database: &ServiceDatabase, scheme: &str, name: &str) -> String {
     let url = Url::parse(&database.proxy.url).unwrap();
@@ -32,7 +31,7 @@ async fn relay_finds_the_schemas_of_jdbc_urls() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("relay.toml");
     std::fs::write(&file, config).unwrap();
-    let arguments = ["--config", file.to_str().unwrap(), "--create-tables", "--nameserver", &deployment.name_server];
+    let arguments = ["--config", file.to_str().unwrap(), "--create-tables", "--namesrv", &deployment.name_server];
     let relay = RelayProcess::new(directory.path(), &arguments);
     relay.unwrap().with_environment(&[("ORDERS_URL", mysql_url.clone())]).start().unwrap();
     let schemas = "SELECT schemaname::text FROM pg_tables WHERE tablename = 'checkback_marker' ORDER BY 1";
@@ -42,10 +41,8 @@ async fn relay_finds_the_schemas_of_jdbc_urls() {
         (postgres, postgres_url.as_str(), "stock", "SELECT encode(id, 'hex') FROM stock.checkback_database"),
         (&mysql, mysql_url.as_str(), mysql.name.as_str(), "SELECT lower(hex(id)) FROM checkback_database"),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_txn-relay"));
-        let output = command.args(["new-identity", "--database", url, "--schema", schema]).output().unwrap();
-        let id = String::from_utf8(output.stdout).unwrap();
-        assert_eq!(database.texts(query).await, [id.trim()]);
+        let output = run("outbox", &["new-identity", "--json", "--database", url, "--schema", schema]).await;
+        assert_eq!(database.texts(query).await, output.fields(&["id"]), "{output:?}");
     }
 
     // Neither server has a trusted certificate.
@@ -55,8 +52,7 @@ async fn relay_finds_the_schemas_of_jdbc_urls() {
         format!("{mysql_url}&verifyServerCertificate=yes"),
         format!("{mysql_url}&sslmode=verify-full"),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_txn-relay"));
-        let output = command.args(["new-identity", "--database", &url]).output().unwrap();
-        assert!(!output.status.success(), "{url}");
+        let output = run("outbox", &["new-identity", "--database", &url]).await;
+        assert_eq!(output.status, Some(1), "{url}");
     }
 }

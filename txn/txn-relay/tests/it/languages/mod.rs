@@ -17,6 +17,7 @@ mod isolation;
 mod jdbc_urls;
 mod lifecycle;
 mod load_balancer;
+mod node;
 mod python_frameworks;
 mod replication;
 mod rust_driver;

@@ -306,6 +306,11 @@ WHERE subscription_id BETWEEN $first AND $last ORDER BY subscription_id DESC LIM
 /*NO LOAD BALANCE*/ SELECT created_ms, born_ms FROM $schema.checkback_inbox
 WHERE subscription_id = $subscription_id AND created_ms < $before ORDER BY created_ms DESC LIMIT $limit
 
+-- name: find_inbox_identity
+/*NO LOAD BALANCE*/ SELECT count(message_id) AS keyed, min(CASE WHEN message_id = $message_id THEN created_ms END) AS found_ms
+FROM (SELECT created_ms, message_id FROM $schema.checkback_inbox
+    WHERE subscription_id = $subscription_id AND created_ms >= $start ORDER BY created_ms LIMIT $limit) page
+
 -- name: find_old_inbox_row
 /*NO LOAD BALANCE*/ SELECT created_ms AS age FROM $schema.checkback_inbox
 WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end ORDER BY created_ms LIMIT 1 OFFSET $skipped

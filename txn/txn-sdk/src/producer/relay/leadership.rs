@@ -1,6 +1,6 @@
 //! Takes and renews a relay's leases while its database passes the [trial](super::trial), and counts the backlogs.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 
@@ -8,7 +8,7 @@ use super::{Leases, OutboxRelay, trial};
 use crate::database::{DatabaseError, SqlTransactionPurpose, require_primary};
 use crate::tables::{
     identity,
-    lease::{self, COUNTED_PAGE_ROWS, LEASE_DURATION, LeaseHolders},
+    lease::{self, COUNTED_PAGE_ROWS, LEASE_DURATION, LeaseHolders, OutboxBacklog},
 };
 
 /// A lease survives one renewal that fails.
@@ -63,6 +63,7 @@ impl OutboxRelay {
         if groups.is_empty() {
             self.handle.update(|status| status.pass_errors.clear());
         }
+        self.handle.update(|status| status.note_renewal(&groups, Instant::now()));
         self.leases.send_replace(Leases { groups, server });
         Ok(())
     }
@@ -115,9 +116,27 @@ impl OutboxRelay {
         Ok(())
     }
 
+    /// Returns the groups with rows that have waited for longer than a takeover takes, and that no relay leads.
+    fn unserved_groups(&self, backlogs: &BTreeMap<String, OutboxBacklog>) -> Vec<String> {
+        // Until this relay has passed its trial and has a group, it knows neither the leases nor its own groups.
+        let own_groups = Vec::from_iter(self.producers.lock().keys().cloned());
+        if own_groups.is_empty() || self.passed_trial.lock().is_none() {
+            return Vec::new();
+        }
+        let status = self.handle.status();
+        let is_unserved = |(group, backlog): &(&String, &OutboxBacklog)| {
+            backlog.oldest_row_age > LEASE_DURATION
+                && backlog.rows > backlog.rejected_rows
+                && !own_groups.contains(group)
+                && !status.led_groups.contains(*group)
+        };
+        backlogs.iter().filter(is_unserved).map(|(group, _)| group.clone()).collect()
+    }
+
     /// Counts a large backlog less often, so that the cost does not grow with it.
     pub(super) async fn count_repeatedly(&self) {
         let mut is_failing = false;
+        let mut logged_groups = Vec::new();
         loop {
             let counted = lease::count_backlogs(&mut self.pool.reader()).await;
             let was_failing = std::mem::replace(&mut is_failing, counted.is_err());
@@ -125,6 +144,15 @@ impl OutboxRelay {
             match counted {
                 Ok(backlogs) => {
                     rows = backlogs.values().map(|backlog| backlog.rows).sum();
+                    let unserved = self.unserved_groups(&backlogs);
+                    for group in unserved.iter().filter(|group| !logged_groups.contains(*group)) {
+                        tracing::warn!(
+                            group,
+                            "rows of the outbox wait, because no relay leads their producer group: start one with --group, or \
+                             correct the rows' producer_group"
+                        );
+                    }
+                    logged_groups = unserved;
                     self.handle.update(|status| status.counted = backlogs);
                 }
                 Err(_) if was_failing => {}

@@ -11,6 +11,7 @@ mod leadership;
 mod pacing;
 mod pass;
 mod plan;
+mod report;
 mod status;
 mod trial;
 
@@ -20,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -36,8 +37,9 @@ use leadership::PassedTrial;
 use pacing::{BatchLimit, NextPass, Pacer, PassResult};
 use pass::PassScope;
 use plan::UnavailableDestinations;
-pub(crate) use status::RelayHandle;
+pub(crate) use report::DatabaseReporter;
 use status::PassKind;
+pub(crate) use status::RelayHandle;
 
 /// Waiting states that are tried at the same time.
 const CONCURRENT_RETRIES: usize = 16;
@@ -168,7 +170,9 @@ impl OutboxRelay {
         let state = RowState::READY;
         let mut total = PassResult::default();
         for group in &leases.groups {
-            total.add(&self.pass(PassScope { group, state: &state, skips_locked, server: &leases.server }).await?);
+            total.add(
+                &self.pass(PassScope { group, state: &state, skips_locked, server: &leases.server }).boxed().await?,
+            );
         }
         Ok(total)
     }
@@ -245,6 +249,6 @@ impl OutboxRelay {
 
     async fn retry(&self, leases: &Leases, group: String, state: RowState) -> Result<usize, DatabaseError> {
         let scope = PassScope { group: &group, state: &state, skips_locked: true, server: &leases.server };
-        Ok(self.pass(scope).await?.handled)
+        Ok(self.pass(scope).boxed().await?.handled)
     }
 }

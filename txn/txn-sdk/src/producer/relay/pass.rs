@@ -191,8 +191,8 @@ impl OutboxRelay {
                 seq = row.seq.0,
                 topic = row.row.topic,
                 error,
-                "a row of the outbox is rejected, and holds back its order key: remove the cause and run `txn-relay retry`, or \
-                 run `txn-relay discard`"
+                "a row of the outbox is rejected, and holds back its order key: remove the cause and run `mq outbox retry`, or \
+                 run `mq outbox discard`"
             );
         }
         Ok(moved)

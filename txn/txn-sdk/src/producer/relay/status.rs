@@ -5,11 +5,14 @@ use std::{
     sync::Arc,
 };
 
-use tokio::sync::{Notify, watch};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
 use crate::database::DatabaseError;
 use crate::metrics::MetricSample;
-use crate::tables::lease::OutboxBacklog;
+use crate::tables::lease::{LEASE_DURATION, OutboxBacklog};
 
 impl OutboxBacklog {
     /// Returns the gauges `outbox_waiting_rows`, `outbox_rejected_rows`, `outbox_oldest_row_seconds` and `outbox_has_relay`.
@@ -44,9 +47,33 @@ pub(crate) struct RelayStatus {
     pub(super) counted: BTreeMap<String, OutboxBacklog>,
     /// The groups whose lease any relay holds.
     pub(super) led_groups: BTreeSet<String>,
+    /// The groups whose lease this relay held at its last renewal.
+    terms: BTreeMap<String, LeaseTerm>,
+}
+
+/// The renewals of a lease that has not expired between them.
+#[derive(Clone, Copy, Debug)]
+struct LeaseTerm {
+    first: Instant,
+    last: Instant,
 }
 
 impl RelayStatus {
+    /// Records that this relay holds the leases of `groups`, and no others.
+    pub(super) fn note_renewal(&mut self, groups: &[String], now: Instant) {
+        self.terms.retain(|group, term| groups.contains(group) && now - term.last < LEASE_DURATION);
+        for group in groups {
+            self.terms.entry(group.clone()).or_insert(LeaseTerm { first: now, last: now }).last = now;
+        }
+    }
+
+    /// Returns true if this relay leads, and any earlier leader has noticed the loss of its lease.
+    pub(super) fn is_steady_leader(&self, group: &str) -> bool {
+        let is_steady =
+            |term: &LeaseTerm| term.last - term.first > LEASE_DURATION && term.last.elapsed() < LEASE_DURATION;
+        self.terms.get(group).is_some_and(is_steady)
+    }
+
     /// Returns why rows wait, if the database is the cause.
     pub(crate) fn error(&self) -> Option<String> {
         self.renewal_error.as_ref().map(ToString::to_string).or_else(|| self.pass_errors.values().next().cloned())

@@ -10,6 +10,7 @@ use mq_protocol::throttle::Pause;
 use super::super::facts::{GroupFacts, MessageFacts, RetryState};
 use super::super::{PendingStep, Remedy, Stage, StepDetail, StepSource};
 use super::{ExplanationBuilder, SuggestedFix, clients, format_duration};
+use crate::shell;
 
 impl ExplanationBuilder<'_> {
     pub(super) fn message(&mut self, message: &MessageFacts, traces: &[TraceRecord]) {
@@ -37,7 +38,8 @@ impl ExplanationBuilder<'_> {
                 "the inbox of {group} has its row{}: the effect is committed{suffix}",
                 row_key_text(key, id, ", ")
             );
-            self.step(id, *at, Stage::Inbox, StepSource::Consumer, what);
+            let source = if facts.is_inbox_relayed { StepSource::Relay } else { StepSource::Consumer };
+            self.step(id, *at, Stage::Inbox, source, what);
             self.last_step().effect = effect.as_ref().map(ToString::to_string);
         }
         for retry in &facts.retries {
@@ -80,7 +82,7 @@ impl ExplanationBuilder<'_> {
                 RetryState::Ready if retry.number < 2 => (format!("an operator has sent it to {group} again"), None),
                 RetryState::Ready => (format!("{group} failed it; try {} is on its way", retry.number), None),
             };
-            let fix = format!("read the consumer's log, or `mq admin group status {group}`");
+            let fix = format!("read the consumer's log, or {}", group_command("status", group));
             return self.undelivered(message, facts, due, why, fix);
         }
         if let Some(filter) = &facts.excluded_by {
@@ -121,10 +123,10 @@ impl ExplanationBuilder<'_> {
                 Pause::Until(end) => format!("{group} is paused for another {}", format_duration(end.since(self.now))),
                 Pause::Indefinite => format!("{group} is paused"),
             };
-            return Some((why, format!("`mq admin group resume {group}` ends the pause")));
+            return Some((why, format!("{} ends the pause", group_command("resume", group))));
         }
         let why = format!("{group} is limited to {} messages a second", facts.throttle.rate?);
-        Some((why, format!("wait, or raise the rate; `mq admin group rate {group}` shows the time for its backlog")))
+        Some((why, format!("wait, or raise the rate; {} shows the time for its backlog", group_command("rate", group))))
     }
 
     fn next_try(&self, group: &str, number: i32, due: Option<UnixMillis>) -> String {
@@ -151,7 +153,7 @@ impl ExplanationBuilder<'_> {
         let why = format!("{group} moved it to the dead letters{tries}: its handler failed every time");
         let key = self.resend_key(message, group).to_owned();
         let text =
-            format!("fix the handler, then send the message again: `mq admin message resend {group} --key {key}`");
+            format!("fix the handler, then send the message again: `{}`", message_command("resend", group, &key));
         let remedy = Some(Remedy::Resend { group: group.clone(), key });
         self.undelivered(message, facts, None, why, SuggestedFix { text, remedy });
     }
@@ -170,6 +172,13 @@ impl ExplanationBuilder<'_> {
         );
         self.step(&message.id, message.stored_at, Stage::Delivery, StepSource::Broker, what);
         self.with_detail(StepDetail::MaybeSkipped);
+        if facts.inbox.is_none() {
+            self.unconfirmed_groups.insert(group.to_owned(), facts.inbox_error.clone());
+        } else if facts.is_inbox_relayed && facts.consumers == 0 {
+            let reason = "it has no row, but the group is offline, and its filter may exclude the message";
+            self.unconfirmed_groups.insert(group.to_owned(), Some(reason.to_owned()));
+            return;
+        }
         self.no_effect(message, facts);
     }
 
@@ -183,6 +192,10 @@ impl ExplanationBuilder<'_> {
                     "{group} skipped it without an effect: its inbox goes by the key {key}, and another message with that \
                      key, {by}, has had its effect"
                 );
+                if facts.is_inbox_relayed {
+                    let fix = "if both were meant, let that consumer identify messages by their ids, and publish this one again";
+                    return self.add_missing(&message.id, Stage::Inbox, why, fix);
+                }
                 let fix = format!(
                     "if both were meant, have it handled: {}; and let that service identify messages by their unique ids: \
                      leave out dedupe_by",
@@ -198,9 +211,11 @@ impl ExplanationBuilder<'_> {
                     row_key_text(key, &message.id, " ")
                 );
                 let fix = format!(
-                    "if the effect is missing, deliver again: `mq admin offset reset {group} {} --to {} --apply`; what is in the \
+                    "if the effect is missing, deliver again: `mq admin offset reset {} {} --to {} --apply`; what is in the \
                      inbox is not done twice, so this effect follows those of later messages",
-                    message.topic, message.stored_at.0
+                    shell::quoted(group),
+                    shell::quoted(&message.topic),
+                    message.stored_at.0
                 );
                 (why, fix)
             }
@@ -292,7 +307,11 @@ impl ExplanationBuilder<'_> {
             let why = format!("{group} received it and has not acknowledged it: a handler is slow or stuck");
             (
                 why,
-                format!("`mq admin group status {group}`, and `mq admin group stuck {group}` if it consumes in order"),
+                format!(
+                    "{}, and {} if it consumes in order",
+                    group_command("status", group),
+                    group_command("stuck", group)
+                ),
             )
         } else if let Some(cause) = self.throttle_cause(facts) {
             cause
@@ -300,13 +319,16 @@ impl ExplanationBuilder<'_> {
             // A broker forgets a group's subscription when its last consumer leaves.
             let condition = message.tag.as_ref().map(|tag| format!("; this matters only if it subscribes to {tag}"));
             let why = format!("{group} has no consumer online{}", condition.unwrap_or_default());
-            (why, format!("start one; `mq admin group clients {group}` shows them"))
+            (why, format!("start one; {} shows them", group_command("clients", group)))
         } else if !facts.differing_filters.is_empty() {
             let why = format!(
                 "{group} has not reached it, and its members have different filters: a queue waits until a member that \
                  wants its next message reads it"
             );
-            (why, format!("give all members the same filter, or one group each; see `mq admin group clients {group}`"))
+            (
+                why,
+                format!("give all members the same filter, or one group each; see {}", group_command("clients", group)),
+            )
         } else if let Some(committed) = committed {
             let why = match message.offset - committed {
                 0 => format!("{group} is online and reads it next"),
@@ -314,10 +336,10 @@ impl ExplanationBuilder<'_> {
                     format!("{group} is online and has not reached it yet; messages before it in its queue: {before}")
                 }
             };
-            (why, format!("more consumers, or faster ones: `mq admin group status {group}`"))
+            (why, format!("more consumers, or faster ones: {}", group_command("status", group)))
         } else {
             let why = format!("{group} is online and has not committed anything in its queue yet");
-            (why, format!("whether it began after this message: `mq admin group progress {group}`"))
+            (why, format!("whether it began after this message: {}", group_command("progress", group)))
         };
         let remedy = (*consumers == 0).then(|| Remedy::StartConsumer { group: group.clone() });
         self.undelivered(message, facts, None, why, SuggestedFix { text, remedy });
@@ -351,7 +373,15 @@ fn row_key_text(key: &str, id: &str, before: &str) -> String {
 
 /// Writes the command that has a group handle a message although its inbox has it.
 fn repeat_command(group: &str, message: &str) -> String {
-    format!("`mq admin message repeat {group} --key {message} --apply`")
+    format!("`{} --apply`", message_command("repeat", group, message))
+}
+
+fn group_command(verb: &str, group: &str) -> String {
+    format!("`mq admin group {verb} {}`", shell::quoted(group))
+}
+
+fn message_command(verb: &str, group: &str, key: &str) -> String {
+    format!("mq admin message {verb} {} {}", shell::quoted(group), shell::option("key", key))
 }
 
 /// Returns the last time at which a trace says that the group handled the message.

@@ -171,11 +171,12 @@ impl ExplanationBuilder<'_> {
     /// Reports a row of an outbox once, if all attempts to publish it were rolled back.
     fn unpublished_row(&mut self, id: &str) {
         let mut attempts = self.facts.transactions.iter().filter(|half| half.id == id);
-        let is_reported = self.missing.iter().any(|step| step.message == id);
+        let is_reported =
+            self.missing.iter().any(|step| step.message == id) || self.waiting.iter().any(|step| step.message == id);
         if !is_reported && attempts.all(|half| state_of(half, false) == Some(TxnState::RolledBack)) {
             let why = "no relay has published its row of the outbox: it waits, was rejected, or was discarded";
             let fix = format!(
-                "if the row is still in the database, {}. Otherwise `txn-relay compare` says whether it was lost",
+                "if the row is still in the database, {}. Otherwise `mq outbox compare` says whether it was lost",
                 outbox_hint(&self.facts.key)
             );
             self.add_missing(id, Stage::Visible, why, fix);

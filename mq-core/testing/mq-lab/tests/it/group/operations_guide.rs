@@ -65,9 +65,9 @@ impl Site {
         site.servers = commands.map(|(machine, command)| site.start(machine, command)).collect::<Result<_>>()?;
         site.administer(bootstrap)?;
         eventually_blocking("three replicas are in sync", || {
-            let status = site.administer("mq admin cluster status").map_err(|error| error.to_string())?;
-            let is_in_sync = |row: &&str| row.contains(":10911") && row.contains("in sync");
-            equal(status.lines().filter(is_in_sync).count(), MACHINES).map_err(|_| status)
+            let status = site.administer("mq admin cluster status --json").map_err(|error| error.to_string())?;
+            let rows: Vec<serde_json::Value> = serde_json::from_str(&status).map_err(|error| error.to_string())?;
+            equal(rows.iter().filter(|row| row["state"] == "in sync").count(), MACHINES).map_err(|_| status)
         });
         site.administer(users)?;
         // Name servers learn of a user a moment after the master.

@@ -8,7 +8,7 @@ use mq_lab::java;
 use mq_testkit::process::MqProcess;
 use tempfile::TempDir;
 
-use super::{NEWEST_JAVA, built, node, python, source};
+use super::{NEWEST_JAVA, built, python, source};
 
 fn assert_receives_its_order(program: impl FnOnce(&Path) -> Command) {
     let home = TempDir::new().unwrap();
@@ -46,12 +46,6 @@ fn the_go_program_receives_its_order() {
 #[ignore = "needs an official gRPC client"]
 fn the_python_program_receives_its_order() {
     assert_receives_its_order(|_| python("python/quickstart.py"));
-}
-
-#[test]
-#[ignore = "needs an official gRPC client"]
-fn the_node_program_receives_its_order() {
-    assert_receives_its_order(|_| node("node/quickstart.js"));
 }
 
 #[test]

@@ -140,7 +140,7 @@ impl OutboxServices {
 
 /// Prepares a relay program for one database.
 pub(super) fn relay(cluster: &NamesCluster, database_url: &str) -> Result<RelayProcess> {
-    let arguments = ["--group", OUTBOX_GROUP, "--database", database_url, "--nameserver", &cluster.name_servers()];
+    let arguments = ["--group", OUTBOX_GROUP, "--database", database_url, "--namesrv", &cluster.name_servers()];
     Ok(RelayProcess::new(cluster.directory(), &arguments)?.with_environment(&cluster.user_environment()))
 }
 

@@ -57,7 +57,7 @@ pub(super) fn run() {
 fn relays(cluster: &NamesCluster, shards: &[LedgerDatabase]) -> Result<[RelayProcess; 2]> {
     let urls: Vec<_> = shards.iter().map(LedgerDatabase::url).collect();
     let config = write_shards_config(cluster.directory(), OUTBOX_GROUP, &urls)?;
-    let arguments = ["--config", &config, "--nameserver", &cluster.name_servers()];
+    let arguments = ["--config", &config, "--namesrv", &cluster.name_servers()];
     Ok([RelayProcess::new(cluster.directory(), &arguments)?, RelayProcess::new(cluster.directory(), &arguments)?])
 }
 

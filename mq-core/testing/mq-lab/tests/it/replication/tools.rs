@@ -12,7 +12,7 @@ pub(super) fn show_both(pair: &MasterSlavePair) {
     let namesrv = pair.namesrv.address.to_string();
     let end = pair.caught_up().unwrap();
     let mut status = Command::new(mq_binary().unwrap());
-    status.args(["admin", "cluster", "status", "-n", &namesrv, "--output", "json"]);
+    status.args(["admin", "cluster", "status", "-n", &namesrv, "--json"]);
     // On a busy machine a broker may miss the tool's timeout, and then its row has no offset.
     let both = || {
         let rows: [Value; 2] = serde_json::from_slice(&status.output().unwrap().stdout).ok()?;

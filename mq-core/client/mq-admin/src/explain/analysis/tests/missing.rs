@@ -488,7 +488,7 @@ fn a_missing_step_has_a_remedy_unless_a_person_has_to_decide() {
 #[test]
 fn unknown_key_names_the_command_that_searches_the_outbox() {
     let missing = analyze(&MessageKeyFacts { key: "order-7".into(), ..MessageKeyFacts::default() }).missing;
-    assert!(missing[0].fix.contains("`txn-relay list --key order-7 "), "{missing:?}");
+    assert!(missing[0].fix.contains("`mq outbox list --key order-7 "), "{missing:?}");
 }
 
 /// Returns the facts about a row of an outbox, with a half message for each attempt of a relay.
@@ -520,7 +520,7 @@ fn row_of_an_outbox_is_missing_once_all_its_attempts_are_rolled_back() {
     use TxnState::{Open, RolledBack};
     for (attempts, expected) in [([RolledBack, RolledBack], 1), ([RolledBack, Open], 0)] {
         let missing = analyze(&relayed_row(&attempts)).missing;
-        let hints = missing.iter().filter(|step| step.fix.contains("`txn-relay list --key order-7 "));
+        let hints = missing.iter().filter(|step| step.fix.contains("`mq outbox list --key order-7 "));
         assert_eq!(hints.count(), expected, "{missing:?}");
     }
 }

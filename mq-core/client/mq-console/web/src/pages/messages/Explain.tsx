@@ -6,6 +6,7 @@ import { BesideApache } from "../../ui/Apache";
 import { address, useQuery } from "../../ui/address";
 import { QuickChange } from "../../ui/Change";
 import { Field, Search, TopicField, useValues } from "../../ui/fields";
+import { English } from "../../ui/format";
 import { CheckNow } from "../transactions/changes";
 import { resend } from "./resend";
 
@@ -19,12 +20,13 @@ export function Explain() {
     5_000,
   );
   const missing = live.data?.explanation.missing.length;
+  const isPartial = Boolean(live.data?.explanation.unsearched.length);
   return (
     <Page
       title={t("Explain a key", "消息诊断")}
       lead={t(
-        "The brokers and the consumers report what became of each message with a key, and why a step is missing.",
-        "Broker 和消费者会说明带有该 Key 的每条消息去了哪里，以及某一步为何缺失。",
+        "The brokers, relays and consumers report what became of each message with a key, and why a step is missing.",
+        "Broker、投递进程和消费者会说明带有该 Key 的每条消息去了哪里，以及某一步为何缺失。",
       )}
     >
       <BesideApache>
@@ -35,18 +37,31 @@ export function Explain() {
       </BesideApache>
       <Form key={JSON.stringify(query)} wanted={key} topic={topic ?? ""} />
       {key && (
-        <LivePanel title={t("Timeline", "时间线")} of={live} extra={<Verdict missing={missing} />}>
+        <LivePanel title={t("Timeline", "时间线")} of={live} extra={<Verdict missing={missing} isPartial={isPartial} />}>
           {({ explanation }) => (
-            <MessageTimelines
-              of={explanation}
-              isOpen={() => true}
-              renderRemedy={(remedy) => <RemedyButton remedy={remedy} />}
-            />
+            <>
+              <MessageTimelines
+                of={explanation}
+                isOpen={() => true}
+                renderRemedy={(remedy) => <RemedyButton remedy={remedy} />}
+              />
+              <Places title={t("Searched: ", "已查找：")} places={explanation.searched} />
+              <Places title={t("Not searched: ", "未查找：")} places={explanation.unsearched} />
+            </>
           )}
         </LivePanel>
       )}
     </Page>
   );
+}
+
+function Places({ title, places }: { title: string; places: string[] }) {
+  return places.map((place) => (
+    <p key={place} className="muted">
+      {title}
+      <English>{place}</English>
+    </p>
+  ));
 }
 
 function Form(initial: { wanted: string; topic: string }) {

@@ -10,7 +10,7 @@ type Attention = Api["AttentionItem"];
 interface AttentionText {
   label: Text;
   sentence: Text;
-  link: [address: string, name: Text];
+  link?: [address: string, name: Text];
 }
 
 function describe(item: Attention, now: number): AttentionText {
@@ -28,7 +28,11 @@ function describe(item: Attention, now: number): AttentionText {
     address(["transactions"], { broker, state }),
     ["Open the transactions", "查看事务"],
   ];
-  const all: Record<Attention["kind"], [Text, Text, AttentionText["link"]]> = {
+  const database = item.database ?? "";
+  const toKey: AttentionText["link"] = item.key
+    ? [address(["explain"], { key: item.key }), ["Explain it", "诊断"]]
+    : undefined;
+  const all: Record<Attention["kind"], [Text, Text, AttentionText["link"]?]> = {
     brokerDown: [
       ["Broker down", "Broker 宕机"],
       broker
@@ -118,6 +122,50 @@ function describe(item: Attention, now: number): AttentionText {
       [`A half message of ${group} has had no verdict for ${waited}.`, `${group} 的一条半消息已 ${waited} 没有结果。`],
       toTransactions("pending"),
     ],
+    relayMissing: [
+      ["No relay", "投递进程缺失"],
+      [
+        `The relay of ${group} for the database ${database} was last seen ${waited} ago, so its rows wait. Start it. If the database is retired, run:`,
+        `${group} 在数据库 ${database} 上的投递进程已 ${waited} 未出现，发件箱中的行无法发布。请启动它；若该数据库已停用，请运行：`,
+      ],
+    ],
+    relayFailing: [
+      ["Relay failing", "投递进程故障"],
+      database
+        ? [`A relay of ${group} cannot use the database ${database}.`, `${group} 的一个投递进程无法使用数据库 ${database}。`]
+        : [`A relay of ${group} does not respond.`, `${group} 的一个投递进程没有响应。`],
+    ],
+    rivalRelays: [
+      ["Two leaders", "多个主投递进程"],
+      [
+        `Several relays of ${group} lead the database ${database}, so one of them has a copy. Stop it, or run mq outbox new-identity on the copy.`,
+        `${group} 有多个投递进程同时主导数据库 ${database}，其中一个连接的是副本。请停止它，或在副本上运行 mq outbox new-identity。`,
+      ],
+    ],
+    rowRejected: [
+      ["Row rejected", "发件箱行被拒绝"],
+      [
+        `A row in the outbox of the database ${database} was rejected, and waits for an operator. Group ${group} has ${some("rejected row")} there.`,
+        `数据库 ${database} 的发件箱中有一行被拒绝，等待人工处理。${group} 在其中共有 ${n} 行被拒绝。`,
+      ],
+      toKey,
+    ],
+    groupUnserved: [
+      ["No relay", "投递进程缺失"],
+      [
+        `No relay serves the producer group ${group}, which has ${some("row")} in the outbox of the database ${database}.`,
+        `没有投递进程负责生产者组 ${group}，它在数据库 ${database} 的发件箱中有 ${n} 行。`,
+      ],
+      toKey,
+    ],
+    rowWaiting: [
+      ["Row waiting", "发件箱积压"],
+      [
+        `Group ${group} has ${some("unpublished row")} in the outbox of the database ${database}. The oldest has waited ${waited}.`,
+        `${group} 在数据库 ${database} 的发件箱中有 ${n} 行尚未发布，最早的已等待 ${waited}。`,
+      ],
+      toKey,
+    ],
     deadLetters: [
       ["Dead letters", "死信"],
       [`Group ${group} has ${some("message")} in its dead-letter queue.`, `${group} 有 ${n} 条死信等待处理。`],
@@ -178,7 +226,7 @@ export function AttentionList({ items, more, now }: { items: Attention[]; more: 
           const { label, sentence, link } = describe(item, now);
           const tone = item.severity === "critical" ? "bad" : "warn";
           return (
-            <li key={[item.kind, item.broker, item.group, item.detail].join()} data-tone={tone}>
+            <li key={[item.kind, item.broker, item.group, item.database, item.detail].join()} data-tone={tone}>
               <Pill tone={tone}>{t(...label)}</Pill>
               <p>
                 {t(...sentence)}
@@ -188,7 +236,7 @@ export function AttentionList({ items, more, now }: { items: Attention[]; more: 
                   </small>
                 )}
               </p>
-              <Link href={link[0]}>{t(...link[1])}</Link>
+              {link && <Link href={link[0]}>{t(...link[1])}</Link>}
             </li>
           );
         })}

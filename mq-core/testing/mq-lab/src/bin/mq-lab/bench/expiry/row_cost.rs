@@ -48,7 +48,7 @@ impl FilledInbox {
     async fn write_rows(bench: &ExpiryBench<'_>, engine: DatabaseEngine) -> Result<Self> {
         let server = Box::pin(DeployedDatabase::start(engine, bench.directory)).await?;
         let mut inbox = InboxDatabase::create(&server).await?;
-        let arguments = ["--database", inbox.url.as_str(), "--nameserver", bench.name_servers];
+        let arguments = ["--database", inbox.url.as_str(), "--namesrv", bench.name_servers];
         let relay = RelayProcess::new(bench.directory, &arguments)?;
         let mut rows = 0;
         while rows < bench.options.rows {

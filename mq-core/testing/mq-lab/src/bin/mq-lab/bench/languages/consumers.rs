@@ -84,7 +84,7 @@ impl ConsumerContender {
         let name_servers = broker.name_servers.as_str();
         let shared = ["--group", "bench", "--database", &database.url];
         // The relay runs only to create the tables.
-        let arguments = [&shared[..], &["--create-tables", "--nameserver", name_servers]].concat();
+        let arguments = [&shared[..], &["--create-tables", "--namesrv", name_servers]].concat();
         let mut relay = RelayProcess::new(path, &arguments)?;
         relay.start()?;
         relay.stop()?;

@@ -84,7 +84,7 @@ impl Contender {
 
         let url = database.url.as_str();
         let name_servers = broker.name_servers.as_str();
-        let arguments = ["--group", GROUP, "--create-tables", "--database", url, "--nameserver", name_servers];
+        let arguments = ["--group", GROUP, "--create-tables", "--database", url, "--namesrv", name_servers];
         let mut relay = match stack {
             Stack::Checkback => Some(RelayProcess::new(path, &arguments)?),
             Stack::Apache => None,

@@ -1,4 +1,4 @@
-//! Measures the program `txn-relay` without a service: what two idle relays ask of PostgreSQL, and how much dead rows slow one down.
+//! Measures `mq relay` without a service: what two idle relays ask of PostgreSQL, and how much dead rows slow one down.
 
 use std::path::Path;
 use std::time::Duration;
@@ -97,7 +97,7 @@ impl RelayBench<'_> {
     }
 
     fn start_relay(&self, url: &str) -> Result<RelayProcess> {
-        let arguments = ["--create-tables", "--database", url, "--nameserver", self.broker.name_servers.as_str()];
+        let arguments = ["--create-tables", "--database", url, "--namesrv", self.broker.name_servers.as_str()];
         let mut relay = RelayProcess::new(self.directory, &arguments)?;
         relay.start()?;
         Ok(relay)

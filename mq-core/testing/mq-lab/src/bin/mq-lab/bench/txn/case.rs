@@ -51,7 +51,7 @@ pub(super) enum PublishMode {
     CallerTransaction,
     /// The SDK's `begin_with` on the outbox, with the relay in the service's process.
     SdkOutbox,
-    /// A plain INSERT into the SDK's outbox, and the program `txn-relay`.
+    /// A plain INSERT into the SDK's outbox, and `mq relay`.
     RelayProgram,
     /// An outbox table written by hand, and a relay that polls it.
     PolledOutbox,
@@ -81,7 +81,7 @@ impl PublishMode {
             Self::InCommitOrder => "`in_commit_order`",
             Self::CallerTransaction => "the caller's transaction",
             Self::SdkOutbox => "`.outbox()`",
-            Self::RelayProgram => "an INSERT and `txn-relay`",
+            Self::RelayProgram => "an INSERT and `mq relay`",
             Self::PolledOutbox => "a polled outbox",
             Self::WokenOutbox => "a woken outbox",
             Self::Java => "the Java client on Apache",

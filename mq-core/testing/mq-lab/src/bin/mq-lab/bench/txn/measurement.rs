@@ -125,7 +125,7 @@ impl TxnBenchDeployment {
 
     fn start_relay(&self) -> Result<RelayProcess> {
         let name_servers = self.checkback.name_servers.as_str();
-        let arguments = ["--create-tables", "--database", self.database.url.as_str(), "--nameserver", name_servers];
+        let arguments = ["--create-tables", "--database", self.database.url.as_str(), "--namesrv", name_servers];
         let mut relay = RelayProcess::new(self.directory.path(), &arguments)?;
         relay.start()?;
         Ok(relay)

@@ -20,7 +20,7 @@ pub(super) enum TxnTable {
     Throughput,
     /// The SDK's ways to publish, beside no message and beside outbox tables.
     HalfMessages,
-    /// The SDK's outbox and the program `txn-relay` on PostgreSQL beside a polled outbox.
+    /// The SDK's outbox and `mq relay` on PostgreSQL beside a polled outbox.
     Outbox,
     /// Throughput, latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
     Alternatives,

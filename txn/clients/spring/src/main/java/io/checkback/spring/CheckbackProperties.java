@@ -13,7 +13,7 @@ import org.springframework.util.StringUtils;
  * The properties below {@code checkback}.
  *
  * @param broker gRPC addresses of the brokers, as host:port, separated by semicolons. Only consumers use them.
- * @param group Producer group of the published messages, as given to txn-relay with --group.
+ * @param group Producer group of the published messages, as given to the relay with --group.
  * @param accessKey Name of the broker's user.
  * @param secretKey Password of the broker's user.
  * @param tlsCaFile PEM file of the CA that signed the brokers' certificates. Setting it turns TLS on.

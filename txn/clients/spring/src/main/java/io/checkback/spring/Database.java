@@ -12,7 +12,7 @@ import org.springframework.util.ClassUtils;
 
 /** The database behind a transaction manager. It connects only when it is used. */
 final class Database {
-    static final String MIGRATION_ADVICE = "apply the migration that `txn-relay schema` prints";
+    static final String MIGRATION_ADVICE = "apply the migration that `mq outbox schema` prints";
     private static final boolean HAS_JPA =
             ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", Database.class.getClassLoader());
     private static final boolean HAS_MYBATIS =
