@@ -33,7 +33,8 @@ var ErrTooOld = errors.New("the message is older than the inbox's horizon")
 var ErrDatabaseUnavailable = errors.New("the database is unavailable")
 
 // ErrNotDurable reports that the database could lose the effect of an acknowledged message. It comes with [ErrDatabaseUnavailable].
-var ErrNotDurable = errors.New("it could lose commits in a power cut or a failover: see docs/reference/guarantees.md")
+var ErrNotDurable = errors.New("it could lose commits in a power cut or a failover: see docs/reference/guarantees.md; " +
+	"SQLite needs PRAGMA synchronous = FULL on each connection")
 
 // Delivery is a message that a consumer has received.
 type Delivery struct {

@@ -180,26 +180,29 @@ withCluster("a parked transaction that keeps a disk full is committed in the res
   await expect(page.getByText("Nothing needs attention")).toBeVisible();
 });
 
-withCluster("the overview leads to rows that wait in an outbox, and notices a missing relay", async ({ page, cluster }) => {
-  await cluster.startCheckback([]);
-  const relay = await cluster.startRelay();
-  await relay.sql(
-    `INSERT INTO checkback_outbox (topic, body_text, message_keys, producer_group, delay_ms) VALUES
+withCluster(
+  "the overview leads to rows that wait in an outbox, and notices a missing relay",
+  async ({ page, cluster }) => {
+    await cluster.startCheckback([]);
+    const relay = await cluster.startRelay();
+    await relay.sql(
+      `INSERT INTO checkback_outbox (topic, body_text, message_keys, producer_group, delay_ms) VALUES
       ('ORDER_PAID', '{}', 'order-7', 'default', NULL), ('ORDER_PAID', '{}', 'order-7', 'default', 45 * 86400000),
       ('ORDER_PAID', '{}', 'order-8', 'misspelt', NULL)`,
-  );
-  await page.goto(cluster.console);
-  await page.getByLabel("Report what waits").selectOption("at once");
-  await expect(attentionItem(page, "key order-7: ")).toContainText("transactionMaxDelaySec");
-  await expect(attentionItem(page, "No relay serves the producer group misspelt")).toBeVisible();
-  await inspect(page, "console-outbox-overview");
-  await follow(attentionItem(page, "key order-7: "), "Explain it");
-  await expect(page.getByText("row #2 of the outbox was rejected")).toBeVisible();
-  await expect(page.getByText("mq outbox retry 2")).toBeVisible();
-  await inspect(page, "console-outbox-explain");
+    );
+    await page.goto(cluster.console);
+    await page.getByLabel("Report what waits").selectOption("at once");
+    await expect(attentionItem(page, "key order-7: ")).toContainText("transactionMaxDelaySec");
+    await expect(attentionItem(page, "No relay serves the producer group misspelt")).toBeVisible();
+    await inspect(page, "console-outbox-overview");
+    await follow(attentionItem(page, "key order-7: "), "Explain it");
+    await expect(page.getByText("row #2 of the outbox was rejected")).toBeVisible();
+    await expect(page.getByText("mq outbox retry 2")).toBeVisible();
+    await inspect(page, "console-outbox-explain");
 
-  await relay.stop();
-  await expect(page.getByText("Not searched: the outbox of default")).toBeVisible();
-  await visit(page, "Overview");
-  await expect(attentionItem(page, "was last seen")).toContainText("mq admin relay forget default");
-});
+    await relay.stop();
+    await expect(page.getByText("Not searched: the outbox of default")).toBeVisible();
+    await visit(page, "Overview");
+    await expect(attentionItem(page, "was last seen")).toContainText("mq admin relay forget default");
+  },
+);

@@ -235,7 +235,9 @@ async fn list(arguments: &ListArguments) -> Result<OutputTable> {
             let cells = [name.as_str().into(), entry.seq.0.into(), state.into(), timestamp::format(entry.created)];
             let texts =
                 [&entry.group, &entry.topic, &entry.order_key, &entry.keys, &entry.message_id, &entry.last_error];
-            table.row(cells.into_iter().chain(texts.map(|text| text.as_str().into())));
+            table.row(
+                cells.into_iter().chain(texts.map(|text| Some(text.as_str()).filter(|text| !text.is_empty()).into())),
+            );
         }
         if entries.len() > arguments.limit {
             remarks.push(format!("The database {name:?} has more such rows: raise --limit to see them."));

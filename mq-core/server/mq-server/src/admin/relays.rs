@@ -47,7 +47,9 @@ async fn list(admin: &Admin) -> Result<OutputTable> {
         };
         let has_rival = rivals.iter().any(|rival| std::ptr::eq(*rival, outbox));
         let rivalry = has_rival.then_some("another relay leads too, so one of them has a copy of the database");
-        add(served, Some(client_id), database.error.as_deref().or(rivalry));
+        let has_rejected_rows = database.backlogs.get(served).is_some_and(|backlog| backlog.rejected_rows > 0);
+        let rejection = has_rejected_rows.then_some("rejected rows wait; `mq outbox list --rejected` shows them");
+        add(served, Some(client_id), database.error.as_deref().or(rivalry).or(rejection));
         for group in database.backlogs.keys().filter(|group| survey.is_unserved(database, group)) {
             let id = OutboxId { group: group.clone(), database: database.id.clone().unwrap_or_default() };
             if !unserved.contains(&id) {

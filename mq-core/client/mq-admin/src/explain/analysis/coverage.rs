@@ -6,8 +6,8 @@ use mq_protocol::body::{ConnectedRelay, KnownOutbox};
 
 use super::super::facts::MessageKeyFacts;
 use super::format_duration;
-use crate::RelayedOutbox;
 use crate::messages::MAX_RESULTS;
+use crate::{RelayedOutbox, shell};
 
 const MAX_LISTED_NAMES: usize = 5;
 
@@ -76,8 +76,11 @@ fn unsearched_outboxes(facts: &MessageKeyFacts) -> Vec<String> {
     {
         let ago = format_duration(facts.now.since(*seen_at));
         places.insert(format!(
-            "the outbox of {} in the database with the id {}: its relay was last seen {ago} ago",
-            outbox.group, outbox.database
+            "the outbox of {} in a database: its relay was last seen {ago} ago; if the database is retired, run \
+             `mq admin relay forget {} {}`",
+            outbox.group,
+            shell::quoted(&outbox.group),
+            shell::quoted(&outbox.database)
         ));
     }
     if places.is_empty() && relays.outboxes.is_empty() && !relays.is_restricted {

@@ -77,7 +77,7 @@ impl ExplanationBuilder<'_> {
 
 fn fix_of_rejection(seq: i64) -> String {
     format!(
-        "correct the row or the broker's setting, then run `mq outbox retry {seq} --database URL`; \
+        "correct the row with an UPDATE, or change the broker's setting, and then run `mq outbox retry {seq} --database URL`; \
          `mq outbox discard {seq} --database URL` drops its message instead"
     )
 }

@@ -37,7 +37,11 @@ export function Explain() {
       </BesideApache>
       <Form key={JSON.stringify(query)} wanted={key} topic={topic ?? ""} />
       {key && (
-        <LivePanel title={t("Timeline", "时间线")} of={live} extra={<Verdict missing={missing} isPartial={isPartial} />}>
+        <LivePanel
+          title={t("Timeline", "时间线")}
+          of={live}
+          extra={<Verdict missing={missing} isPartial={isPartial} />}
+        >
           {({ explanation }) => (
             <>
               <MessageTimelines

@@ -132,7 +132,10 @@ function describe(item: Attention, now: number): AttentionText {
     relayFailing: [
       ["Relay failing", "投递进程故障"],
       database
-        ? [`A relay of ${group} cannot use the database ${database}.`, `${group} 的一个投递进程无法使用数据库 ${database}。`]
+        ? [
+            `A relay of ${group} cannot use the database ${database}.`,
+            `${group} 的一个投递进程无法使用数据库 ${database}。`,
+          ]
         : [`A relay of ${group} does not respond.`, `${group} 的一个投递进程没有响应。`],
     ],
     rivalRelays: [
