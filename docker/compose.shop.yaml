@@ -137,6 +137,8 @@ services:
       GATEWAY_URL: ${GATEWAY_URL:-http://127.0.0.1:8082}
       DATABASE_URL: mysql://shop:${DATABASE_PASSWORD:-checkback-demo-database}@127.0.0.1/shop_orders
       PRESET_USERS: ${PRESET_USERS:-ada:demo-password,bob:demo-password,cleo:demo-password}
+      # The gateway's page may send buyers back to these hosts.
+      RETURN_HOSTS: ${RETURN_HOSTS:-localhost,127.0.0.1}
       # An unpaid order is closed after this time.
       CLOSE_AFTER_SECONDS: ${CLOSE_AFTER_SECONDS:-30}
 

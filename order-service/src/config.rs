@@ -141,6 +141,9 @@ pub struct ServeArgs {
     /// Users to create at the start if they are missing: `name:password`, separated by commas.
     #[arg(long, env = "PRESET_USERS", value_delimiter = ',')]
     pub preset_users: Vec<PresetUser>,
+    /// The host names of the shop's pages, separated by commas. A payment's `return_url` must name one. `*` allows all.
+    #[arg(long, env = "RETURN_HOSTS", value_delimiter = ',', default_value = "localhost,127.0.0.1")]
+    pub return_hosts: Vec<String>,
     /// The time in seconds after which an unpaid order is closed.
     #[arg(long, env = "CLOSE_AFTER_SECONDS", default_value = "1800", value_parser = clap::value_parser!(u64).range(1..=259_200))]
     pub close_after_seconds: u64,

@@ -60,6 +60,7 @@ async fn open(command: ServiceCommand) -> anyhow::Result<(Listener, Service)> {
             let options = OrderServiceOptions {
                 gateway: args.gateway.into(),
                 preset_users: args.preset_users,
+                return_hosts: args.return_hosts,
                 close_after: Duration::from_secs(args.close_after_seconds),
             };
             Ok((listener, orders::open(context, options).await?))
@@ -98,7 +99,7 @@ async fn republish(args: RepublishArgs) -> anyhow::Result<()> {
     };
     let db = database::connect(&args.database_url).await?;
     let txn = publisher::connect(&args.namesrv_addr, &db, args.publishing.into(), group, topics).await?;
-    let republisher = Republisher { db, txn, since_ms: args.since.as_millisecond() };
+    let republisher = Republisher { txn, since_ms: args.since.as_millisecond() };
     let published = match args.service {
         PublishingService::Orders => Box::pin(republisher.orders(Duration::from_secs(args.close_after_seconds))).await,
         PublishingService::Logistics => Box::pin(republisher.logistics()).await,

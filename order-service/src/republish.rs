@@ -8,7 +8,7 @@ use sea_orm::{
     ColumnTrait, Condition, DatabaseConnection, EntityTrait, ModelTrait, QueryFilter, QueryOrder, QuerySelect,
 };
 use shop_platform::events::{self, ParcelSent, ReservationOutcome, tag};
-use shop_platform::service::INBOX_RETENTION;
+use shop_platform::service::{INBOX_RETENTION, Transaction};
 use txn_sdk::{Message, TxnProducer};
 
 use crate::logistics::shipments::{self, Shipment, ShipmentState};
@@ -24,7 +24,6 @@ const MAX_AGE: Duration = INBOX_RETENTION.saturating_sub(Duration::from_secs(4 *
 const PAGE_ROWS: u64 = 100;
 
 pub struct Republisher {
-    pub db: DatabaseConnection,
     /// It has the service's own producer group, so the events join the commit order of the running service.
     pub txn: TxnProducer<DatabaseConnection>,
     /// What has changed at this time or later is published, in Unix milliseconds.
@@ -41,8 +40,8 @@ impl Republisher {
         );
         let created = Condition::any().add(order::Column::CreatedMs.gte(self.since_ms));
         let changed = WORKFLOW.into_iter().fold(created, |any, (_, _, _, at)| any.add(at.gte(self.since_ms)));
-        let of_order = async |row: order::Model| {
-            let order = reader::read_all(&self.db, vec![row.id]).await?.pop();
+        let of_order = async |tx: &Transaction, row: order::Model| {
+            let order = reader::read_all(tx, vec![row.id]).await?.pop();
             anyhow::Ok(order.map(|order| order_messages(&order, self.since_ms, close_after)).unwrap_or_default())
         };
         let orders = self.publish::<order::Entity>(order::Column::Id, changed, of_order).await?;
@@ -50,13 +49,15 @@ impl Republisher {
         let due = Condition::all()
             .add(payment::Column::State.eq(PaymentState::RefundDue))
             .add(payment::Column::UpdatedMs.gte(self.since_ms));
-        let of_payment = async |row: payment::Model| anyhow::Ok(vec![events::task(events::REFUND_DUE, &row.order_id)]);
+        let of_payment = async |_: &Transaction, row: payment::Model| {
+            anyhow::Ok(vec![events::task(events::REFUND_DUE, &row.order_id)])
+        };
         let payments = self.publish::<payment::Entity>(payment::Column::Id, due, of_payment).await?;
 
         let rejected = Condition::all()
             .add(purchase::Column::Rejection.is_not_null())
             .add(purchase::Column::CreatedMs.gte(self.since_ms));
-        let of_purchase = async |row: purchase::Model| {
+        let of_purchase = async |_: &Transaction, row: purchase::Model| {
             anyhow::Ok(vec![messages::reservation_end(&row.sale_id, &row.id, ReservationOutcome::Rejected)])
         };
         let purchases = self.publish::<purchase::Entity>(purchase::Column::Id, rejected, of_purchase).await?;
@@ -66,14 +67,14 @@ impl Republisher {
     /// Publishes the messages of logistics, and returns their number.
     pub async fn logistics(&self) -> anyhow::Result<u64> {
         let changed = Condition::all().add(shipments::Column::ChangedMs.gte(self.since_ms));
-        let of_shipment = async |row: Shipment| anyhow::Ok(vec![shipment_message(row)]);
+        let of_shipment = async |_: &Transaction, row: Shipment| anyhow::Ok(vec![shipment_message(row)]);
         self.publish::<shipments::Entity>(shipments::Column::OrderId, changed, of_shipment).await
     }
 
     /// Sets the timers of all open red packets, and returns their number.
     pub async fn red_packets(&self) -> anyhow::Result<u64> {
         let open = Condition::all().add(packets::Column::State.eq(PacketState::Open));
-        let of_packet = async |row: packets::Model| {
+        let of_packet = async |_: &Transaction, row: packets::Model| {
             let left = Duration::from_millis((row.expires_ms - mq_client::now().0).try_into().unwrap_or(0));
             anyhow::Ok(vec![events::task(events::PACKET_DUE, &row.order_id).delay_from_commit(left)])
         };
@@ -85,18 +86,22 @@ impl Republisher {
         &self,
         key: E::Column,
         matching: Condition,
-        messages: impl AsyncFn(E::Model) -> anyhow::Result<Vec<Message>>,
+        messages: impl AsyncFn(&Transaction, E::Model) -> anyhow::Result<Vec<Message>>,
     ) -> anyhow::Result<u64> {
         let mut remaining = matching.clone();
         let mut sent = 0;
         loop {
-            let rows = E::find().filter(remaining).order_by_asc(key).limit(PAGE_ROWS).all(&self.db).await?;
-            let Some(last) = rows.last() else { return Ok(sent) };
-            remaining = Condition::all().add(matching.clone()).add(key.gt(last.get(key)));
+            let reading = self.txn.begin().await?;
+            let rows = E::find().filter(remaining).order_by_asc(key).limit(PAGE_ROWS).all(&reading).await?;
+            let last_key = rows.last().map(|last| last.get(key));
             let mut page = Vec::new();
             for row in rows {
-                page.extend(messages(row).await?);
+                page.extend(messages(&reading, row).await?);
             }
+            // A demoted primary lacks new rows, and shows lost ones.
+            reading.rollback_and_confirm().await?;
+            let Some(last_key) = last_key else { return Ok(sent) };
+            remaining = Condition::all().add(matching.clone()).add(key.gt(last_key));
             sent += page.len() as u64;
             let mut tx = self.txn.begin().await?;
             page.into_iter().try_for_each(|message| tx.publish(message))?;

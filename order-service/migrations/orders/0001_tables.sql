@@ -55,7 +55,8 @@ CREATE TABLE orders (
     PRIMARY KEY (id),
     UNIQUE (sale_id, user_id)
 );
-CREATE INDEX orders_user_id ON orders (user_id);
+-- Each new order reads the unpaid orders of its buyer.
+CREATE INDEX orders_user_id_state ON orders (user_id, state);
 
 CREATE TABLE order_items (
     order_id         VARCHAR(255) NOT NULL,

@@ -171,6 +171,15 @@ pub fn is_duplicate(error: &DbErr) -> bool {
     matches!(error.sql_err(), Some(SqlErr::UniqueConstraintViolation(_)))
 }
 
+/// Returns true if the database has rolled the transaction back because of a deadlock or a serialization failure.
+pub fn is_deadlock(error: &DbErr) -> bool {
+    let (DbErr::Exec(RuntimeErr::SqlxError(error)) | DbErr::Query(RuntimeErr::SqlxError(error))) = error else {
+        return false;
+    };
+    let sql_state = error.as_database_error().and_then(|error| error.code());
+    matches!(sql_state.as_deref(), Some("40001" | "40P01"))
+}
+
 /// Returns true if the connection to the database failed. Otherwise the database rejected something, or another part failed.
 pub fn is_unavailable(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| match cause.downcast_ref() {

@@ -11,6 +11,7 @@ pub mod events;
 pub mod gateway;
 pub mod health_check;
 pub mod http;
+pub mod keyed_lock;
 pub mod metrics;
 pub mod money;
 pub mod partners;

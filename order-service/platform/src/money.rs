@@ -6,7 +6,7 @@ use thiserror::Error;
 /// fits an i64.
 pub const MAX_AMOUNT_MINOR: i64 = 1_000_000_000_000;
 
-/// The limit of a product's units in one order. An unpaid order holds them, so one buyer could otherwise empty the shop.
+/// The limit of a product's units in one order.
 pub const MAX_QUANTITY: i64 = 100;
 
 /// The currency of a new product that names none.

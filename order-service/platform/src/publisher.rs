@@ -3,9 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use axum::http::StatusCode;
 use sea_orm::{DatabaseConnection, DbErr};
 use thiserror::Error;
 use txn_sdk::{CommitError, DatabaseError, Message, PublishMode, TxnError, TxnProducer};
+
+use crate::database::DatabaseFault;
+use crate::http::Problem;
 
 /// Settings of a service's producer.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +50,7 @@ pub(crate) async fn require_checkback(txn: TxnProducer<DatabaseConnection>, topi
 pub enum PublishError {
     #[error("nothing was changed, because the message about it could not be published; try again: {0}")]
     Queue(String),
-    #[error("the database did not confirm the commit; read the order to find out, or repeat the request unchanged")]
+    #[error("the database did not confirm the commit; repeat the request unchanged to find out")]
     InDoubt,
     #[error("the database is read-only")]
     ReadOnly,
@@ -70,6 +74,20 @@ impl From<CommitError> for PublishError {
         match error {
             CommitError::RolledBack(error) => error.into(),
             CommitError::InDoubt(_) => PublishError::InDoubt,
+        }
+    }
+}
+
+impl From<PublishError> for Problem {
+    fn from(error: PublishError) -> Problem {
+        match error {
+            PublishError::InDoubt => Problem::new(StatusCode::SERVICE_UNAVAILABLE, "in_doubt", error),
+            PublishError::Queue(cause) => {
+                let detail = "nothing was changed, because the queue does not respond; try again";
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "queue_unavailable", detail).because(cause)
+            }
+            PublishError::ReadOnly => DatabaseFault::ReadOnly.report(),
+            PublishError::Database(error) => error.into(),
         }
     }
 }

@@ -222,6 +222,13 @@ pub struct SaleOrder {
     pub state: OrderState,
 }
 
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SaleListQuery {
+    /// Responds only once no failover can undo the list. So it fails while a synchronous standby is away.
+    #[serde(default)]
+    pub confirmed: bool,
+}
+
 /// Names a purchase by everything that its buyer knows about it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PurchaseQuery {

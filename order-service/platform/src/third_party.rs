@@ -72,8 +72,12 @@ impl ThirdPartyClient {
         let result = self.call(method, target, body).await;
         let is_outage = match result.as_ref().err() {
             None => false,
-            // One bad item of a batch can cause this status too. A partner that also fails an empty batch is down.
-            Some(CallError::Rejected { status: StatusCode::INTERNAL_SERVER_ERROR, .. }) => {
+            // One item can cause these statuses too, for example a text to a recipient who is over a rate limit. A partner that
+            // also fails an empty batch is down.
+            Some(CallError::Rejected {
+                status: StatusCode::INTERNAL_SERVER_ERROR | StatusCode::TOO_MANY_REQUESTS,
+                ..
+            }) => {
                 let probe = self.call::<IgnoredAny>(Method::POST, self.batch_path, EMPTY_BATCH.to_owned()).await;
                 probe.is_err_and(|error| error.is_outage())
             }

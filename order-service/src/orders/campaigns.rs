@@ -1,13 +1,22 @@
 //! The course of a flash sale: when it opens and ends, and what operators change meanwhile. The database only records the
 //! desired state. The service that runs the gate reads it here and follows. Knows no gate.
+//!
+//! A gate never goes back to an older revision or epoch, so it must not follow a change that a failover loses. All transactions
+//! here therefore use the producer, which waits for the standby.
 
 use sea_orm::{
-    ColumnTrait, Condition, DatabaseTransaction, DbErr, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder, Select,
+    ColumnTrait, Condition, DatabaseConnection, DbBackend, DbErr, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder,
+    Select,
 };
-use shop_platform::sales::{NewSale, SaleStage, StockReleaseRequest};
+use shop_platform::clock::Clock;
+use shop_platform::sales::{
+    GateStockSnapshot, GateStockSnapshotRequest, NewSale, SaleListQuery, SaleStage, StockReleaseRequest,
+};
+use shop_platform::service::Transaction;
 use shop_platform::{access, database, money};
+use txn_sdk::TxnProducer;
 
-use super::sales::{self, MAX_UNITS, SaleError, SaleStore};
+use super::sales::{self, MAX_UNITS, SaleError};
 use super::stock;
 use super::tables::sale::{Column, Entity, Model};
 use super::tables::top_up;
@@ -36,30 +45,55 @@ pub(super) fn check_times(new: &NewSale, now_ms: i64) -> Result<(), SaleError> {
     Ok(())
 }
 
-impl SaleStore {
-    /// Selects the sales that were not over at this time.
-    fn running_since(since_ms: i64) -> Select<Entity> {
-        let is_unset_or_later = |column: Column| Condition::any().add(column.is_null()).add(column.gt(since_ms));
-        Entity::find().filter(is_unset_or_later(Column::StoppedMs)).filter(is_unset_or_later(Column::EndsMs))
-    }
+/// Selects the sales that were not over at this time.
+fn running_since(since_ms: i64) -> Select<Entity> {
+    let is_unset_or_later = |column: Column| Condition::any().add(column.is_null()).add(column.gt(since_ms));
+    Entity::find().filter(is_unset_or_later(Column::StoppedMs)).filter(is_unset_or_later(Column::EndsMs))
+}
 
-    pub(super) async fn count_running(&self) -> Result<u64, DbErr> {
-        Self::running_since(self.clock.now_ms()).count(&self.db).await
-    }
+pub(super) async fn count_running(db: &DatabaseConnection, now_ms: i64) -> Result<u64, DbErr> {
+    running_since(now_ms).count(db).await
+}
 
+pub(super) struct CampaignStore {
+    pub(super) db: DatabaseConnection,
+    pub(super) txn: TxnProducer<DatabaseConnection>,
+    pub(super) clock: Clock,
+}
+
+impl CampaignStore {
     /// Lists the sales that are not over, or ended within the last day.
-    pub async fn list_recent(&self) -> Result<Vec<Model>, DbErr> {
-        let since_ms = self.clock.now_ms() - LISTED_AFTER_END_MS;
-        Self::running_since(since_ms).order_by_asc(Column::Id).all(&self.db).await
+    pub(super) async fn list_recent(&self, query: SaleListQuery) -> Result<Vec<Model>, SaleError> {
+        let recent = running_since(self.clock.now_ms() - LISTED_AFTER_END_MS).order_by_asc(Column::Id);
+        // SQLite has no standby, and a transaction would wait for its one write lock.
+        if !query.confirmed || self.db.get_database_backend() == DbBackend::Sqlite {
+            return Ok(recent.all(&self.db).await?);
+        }
+        let tx = self.txn.begin().await?;
+        let sales = recent.all(&tx).await?;
+        tx.rollback_and_confirm().await?;
+        Ok(sales)
+    }
+
+    /// Commits [`sales::plan_gate`].
+    pub(super) async fn plan_gate(
+        &self,
+        id: &str,
+        lost: GateStockSnapshotRequest,
+    ) -> Result<GateStockSnapshot, SaleError> {
+        let tx = self.txn.begin().await?;
+        let plan = sales::plan_gate(&tx, id, lost).await?;
+        tx.commit().await?;
+        Ok(plan)
     }
 
     /// Opens the sale now.
-    pub async fn start(&self, id: &str) -> Result<Model, SaleError> {
+    pub(super) async fn start(&self, id: &str) -> Result<Model, SaleError> {
         self.change(id, |sale, now_ms| (Some(sale.started_ms.unwrap_or(now_ms)), None)).await
     }
 
     /// Lets the sale open when it was planned to. One without a planned start opens now.
-    pub async fn warm_up(&self, id: &str) -> Result<Model, SaleError> {
+    pub(super) async fn warm_up(&self, id: &str) -> Result<Model, SaleError> {
         self.change(id, |sale, now_ms| match sale.starts_ms {
             Some(starts_ms) if starts_ms > now_ms && sale.stopped_ms.is_some() => (None, None),
             Some(starts_ms) if starts_ms > now_ms => (sale.started_ms, None),
@@ -69,7 +103,7 @@ impl SaleStore {
     }
 
     /// Closes the sale until somebody starts it again. Its units stay set aside until [`Self::release`].
-    pub async fn stop(&self, id: &str) -> Result<Model, SaleError> {
+    pub(super) async fn stop(&self, id: &str) -> Result<Model, SaleError> {
         self.change(id, |sale, now_ms| (sale.started_ms, Some(sale.stopped_ms.unwrap_or(now_ms)))).await
     }
 
@@ -83,6 +117,7 @@ impl SaleStore {
         self.require_not_ended(&before)?;
         let (started_ms, stopped_ms) = wanted(&before, self.clock.now_ms());
         if (started_ms, stopped_ms) == (before.started_ms, before.stopped_ms) {
+            tx.rollback_and_confirm().await?;
             return Ok(before);
         }
         // A sale that never had a gate has admitted nobody.
@@ -92,16 +127,17 @@ impl SaleStore {
 
     /// Gives the units of a sale that is over back to its product. Changes nothing while the queue has purchases that the gate
     /// admitted, because other orders could take their units.
-    pub async fn release(&self, id: &str, gate: StockReleaseRequest) -> Result<Model, SaleError> {
+    pub(super) async fn release(&self, id: &str, gate: StockReleaseRequest) -> Result<Model, SaleError> {
         let (tx, before) = self.begin_change(id).await?;
         if !before.holds_stock || !gate.is_drained(&before) || !SaleStage::at(&before, self.clock.now_ms()).is_over() {
+            tx.rollback_and_confirm().await?;
             return Ok(before);
         }
         commit_change(tx, &before, Model { holds_stock: false, ..before.clone() }).await
     }
 
     /// Releases the sales that have been over for a day. The flash sale no longer lists them, so it never will.
-    pub async fn release_expired(&self) -> Result<(), SaleError> {
+    pub(super) async fn release_expired(&self) -> Result<(), SaleError> {
         let since_ms = self.clock.now_ms() - LISTED_AFTER_END_MS;
         let is_expired = Condition::any().add(Column::EndsMs.lte(since_ms)).add(Column::StoppedMs.lte(since_ms));
         for sale in Entity::find().filter(Column::HoldsStock.eq(true)).filter(is_expired).all(&self.db).await? {
@@ -112,7 +148,7 @@ impl SaleStore {
     }
 
     /// Adds units, once per key.
-    pub async fn top_up(&self, id: &str, key: &str, units: i64) -> Result<Model, SaleError> {
+    pub(super) async fn top_up(&self, id: &str, key: &str, units: i64) -> Result<Model, SaleError> {
         if !access::is_valid_id(key) {
             return Err(SaleError::Key);
         }
@@ -123,9 +159,11 @@ impl SaleStore {
         // A repeated key is detected by the failing insert. Reading it first would take a snapshot, and MariaDB rejects
         // the product's update if that row has changed since the snapshot.
         if let Err(error) = database::insert_all::<top_up::ActiveModel>(&tx, vec![added]).await {
-            tx.rollback().await?;
-            let used = top_up::Entity::find_by_id((id.to_owned(), key.to_owned())).one(&self.db).await?.ok_or(error)?;
-            return if used.units == units { Ok(before) } else { Err(SaleError::KeyReused(used.units)) };
+            tx.rollback().await;
+            let (tx, sale) = self.begin_change(id).await?;
+            let used = top_up::Entity::find_by_id((id.to_owned(), key.to_owned())).one(&tx).await?.ok_or(error)?;
+            tx.rollback_and_confirm().await?;
+            return if used.units == units { Ok(sale) } else { Err(SaleError::KeyReused(used.units)) };
         }
         self.require_not_ended(&before)?;
         let mut after = before.clone();
@@ -138,8 +176,8 @@ impl SaleStore {
         commit_change(tx, &before, after).await
     }
 
-    async fn begin_change(&self, id: &str) -> Result<(DatabaseTransaction, Model), SaleError> {
-        let tx = database::begin(&self.db).await?;
+    async fn begin_change(&self, id: &str) -> Result<(Transaction, Model), SaleError> {
+        let tx = self.txn.begin().await?;
         let sale = sales::lock(&tx, id).await?.ok_or_else(|| SaleError::Unknown(id.to_owned()))?;
         Ok((tx, sale))
     }
@@ -152,7 +190,7 @@ impl SaleStore {
 
 /// Saves the sale, and adjusts its product's stock. For example, a sale that grows from 10 to 15 units takes 5 from the
 /// product. Fails if the product has too few units.
-async fn commit_change(tx: DatabaseTransaction, before: &Model, mut after: Model) -> Result<Model, SaleError> {
+async fn commit_change(tx: Transaction, before: &Model, mut after: Model) -> Result<Model, SaleError> {
     let held = |sale: &Model| if sale.holds_stock { sale.left_units } else { 0 };
     after.revision += 1;
     sales::save(&tx, &after).await?;

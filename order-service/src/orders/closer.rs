@@ -9,7 +9,7 @@ use shop_platform::gateway;
 use super::context::OrderContext;
 use super::error::OrderError;
 use super::reader::{self, Order};
-use super::tables::{OrderState, PaymentState, order};
+use super::tables::{OrderState, order};
 use super::workflow::{self, OrderTransition};
 use super::{coupons, messages, payment_rows, payments, sales, settlement, stock};
 
@@ -32,13 +32,13 @@ pub(super) async fn close_unpaid(context: &OrderContext, timers: Vec<OrderTask>)
 
 /// Cancels the order and its open payment for its buyer. Succeeds for a closed order, and fails for one that was charged.
 pub(super) async fn cancel(context: &OrderContext, user_id: &str, id: &str) -> Result<Order, OrderError> {
-    let mut order = reader::read_own(&context.db, user_id, id).await?;
+    let order = reader::read_own(&context.db, user_id, id).await?;
     if order.row.state == OrderState::Created {
         let orders = vec![order];
         cancel_payments(context, &orders).await?;
         close(context, orders, "cancelled", &[]).await?;
-        order = reader::read(&context.db, id).await?;
     }
+    let order = reader::read_confirmed(context, id).await?;
     match order.row.state {
         OrderState::Closed => Ok(order),
         OrderState::Created => Err(OrderError::PaymentUnderWay),
@@ -46,10 +46,10 @@ pub(super) async fn cancel(context: &OrderContext, user_id: &str, id: &str) -> R
     }
 }
 
-/// Cancels the open payments at the gateway. One that was charged already pays its order. If the gateway fails some calls, the
-/// other results are still recorded.
+/// Cancels the open and the declined payments at the gateway. One that was charged already pays its order. If the gateway fails
+/// some calls, the other results are still recorded.
 async fn cancel_payments(context: &OrderContext, orders: &[Order]) -> Result<(), OrderError> {
-    let open = payment_rows::in_state(ids(orders), PaymentState::Started).all(&context.db).await?;
+    let open = payment_rows::chargeable(ids(orders)).all(&context.db).await?;
     let mut result = Ok(());
     for response in gateway::send_all(open.iter().map(|payment| payments::cancel(context, payment)).collect()).await {
         match response {
@@ -60,8 +60,8 @@ async fn cancel_payments(context: &OrderContext, orders: &[Order]) -> Result<(),
     result
 }
 
-/// Closes the orders that are still unpaid and have no open payment. Those with one get the next attempt of their timer, in the
-/// same transaction, so that a batch that fails and is redelivered does not set it twice.
+/// Closes the orders that are still unpaid and cannot be charged. The other unpaid ones get the next attempt of their timer, in
+/// the same transaction, so that a batch that fails and is redelivered does not set it twice.
 async fn close(
     context: &OrderContext,
     mut orders: Vec<Order>,
@@ -71,7 +71,10 @@ async fn close(
     let mut tx = context.txn.begin().await?;
     let locked = reader::lock_all(&tx, ids(&orders)).await?;
     orders.retain(|order| locked.iter().any(|row| row.id == order.row.id && row.state == OrderState::Created));
-    for open in payment_rows::in_state(ids(&orders), PaymentState::Started).lock_exclusive().all(&tx).await? {
+    let mut chargeable = payment_rows::chargeable(ids(&orders)).lock_exclusive().all(&tx).await?;
+    // An order gets one new timer, however many payments it has.
+    chargeable.dedup_by(|left, right| left.order_id == right.order_id);
+    for open in chargeable {
         orders.retain(|order| order.row.id != open.order_id);
         if let Some(timer) = timers.iter().find(|timer| timer.order_id == open.order_id) {
             tx.publish(timer.retry(events::ORDER_CLOSE_DUE))?;

@@ -2,7 +2,6 @@
 
 use axum::http::StatusCode;
 use sea_orm::DbErr;
-use shop_platform::database::DatabaseFault;
 use shop_platform::gateway::GatewayError;
 use shop_platform::http::Problem;
 use shop_platform::money::AmountError;
@@ -26,6 +25,10 @@ pub enum OrderError {
     UnknownProduct(String),
     #[error("product {product:?} has fewer than {quantity} units left: see GET /products")]
     SoldOut { product: String, quantity: i64 },
+    #[error("your unpaid orders may hold at most {limit} units of product {product:?}: pay or cancel one first")]
+    TooManyUnpaid { product: String, limit: i64 },
+    #[error("the gateway charges at least {0}, so a lower amount could never be paid")]
+    BelowMinimum(String),
     #[error("the Idempotency-Key header must have 1 to {max_bytes} printable ASCII characters")]
     InvalidKey { max_bytes: usize },
     #[error("this Idempotency-Key was used for another request: choose a new one")]
@@ -42,6 +45,8 @@ pub enum OrderError {
     NotPayable(OrderState),
     #[error("method must have 1 to 64 printable ASCII characters without spaces")]
     InvalidMethod,
+    #[error("return_url must be an http or https URL on one of the shop's hosts, which RETURN_HOSTS lists")]
+    InvalidReturnUrl,
     #[error("the gateway does not take this payment: {0}")]
     PaymentRejected(String),
     #[error("{0} Nothing was charged, and you can pay again.")]
@@ -97,6 +102,7 @@ impl From<OrderError> for Problem {
             OrderError::InvalidItems(..) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_items"),
             OrderError::UnknownProduct(..) => (StatusCode::UNPROCESSABLE_ENTITY, "unknown_product"),
             OrderError::SoldOut { .. } => (StatusCode::CONFLICT, "sold_out"),
+            OrderError::TooManyUnpaid { .. } => (StatusCode::CONFLICT, "too_many_unpaid"),
             OrderError::InvalidKey { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_idempotency_key"),
             OrderError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
             OrderError::UnknownCoupon(..) => (StatusCode::UNPROCESSABLE_ENTITY, "unknown_coupon"),
@@ -107,6 +113,7 @@ impl From<OrderError> for Problem {
             OrderError::InvalidMethod | OrderError::PaymentRejected(..) => {
                 (StatusCode::UNPROCESSABLE_ENTITY, "payment_rejected")
             }
+            OrderError::InvalidReturnUrl => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_return_url"),
             OrderError::Declined(..) => (StatusCode::PAYMENT_REQUIRED, "payment_declined"),
             OrderError::PaymentCancelled => (StatusCode::CONFLICT, "payment_cancelled"),
             OrderError::TooManyPayments(..) => (StatusCode::CONFLICT, "too_many_payments"),
@@ -117,18 +124,15 @@ impl From<OrderError> for Problem {
             OrderError::NotRefundable(..) => (StatusCode::CONFLICT, "not_refundable"),
             OrderError::NotClosed(..) => (StatusCode::CONFLICT, "not_closed"),
             OrderError::OrderOfSale => (StatusCode::CONFLICT, "order_of_sale"),
-            OrderError::Amount(..) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
-            OrderError::Publish(PublishError::InDoubt) => (StatusCode::SERVICE_UNAVAILABLE, "in_doubt"),
-            OrderError::Publish(PublishError::Queue(cause)) => {
-                let detail = "nothing was changed, because the queue does not respond; try again";
-                return Problem::new(StatusCode::SERVICE_UNAVAILABLE, "queue_unavailable", detail).because(cause);
+            OrderError::Amount(..) | OrderError::BelowMinimum(..) => {
+                (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount")
             }
             OrderError::Gateway(cause) => {
                 let detail = "the payment gateway does not respond, or rejects the request; try again";
                 return Problem::new(StatusCode::BAD_GATEWAY, "gateway_unavailable", detail).because(cause);
             }
-            OrderError::Publish(PublishError::ReadOnly) => return DatabaseFault::ReadOnly.report(),
-            OrderError::Database(error) | OrderError::Publish(PublishError::Database(error)) => return error.into(),
+            OrderError::Publish(error) => return error.into(),
+            OrderError::Database(error) => return error.into(),
         };
         Problem::new(status, name, error)
     }

@@ -53,7 +53,7 @@ pub(super) async fn payments(db: &DatabaseConnection, cursor: PageCursor) -> Res
     Ok(Page::from_rows(rows, |payment| &payment.id))
 }
 
-/// Lists the payments whose money goes back or is back, in part or in full, and those with a failed refund.
+/// Lists the payments whose money goes back or is back, in part or in full, those with a failed refund, and unmatched ones.
 pub(super) async fn refunds(
     db: &DatabaseConnection,
     filter: RefundFilter,
@@ -61,6 +61,7 @@ pub(super) async fn refunds(
 ) -> Result<Page<payment::Model>, DbErr> {
     let is_refund = Condition::any()
         .add(payment::Column::State.is_in([PaymentState::RefundDue, PaymentState::RefundFailed, PaymentState::Repaid]))
+        .add(payment::Column::State.eq(PaymentState::Unmatched))
         .add(payment::Column::RefundedMinor.gt(0))
         .add(payment::Column::RefundFailures.gt(0));
     let refunds = payment::Entity::find().filter(is_refund);

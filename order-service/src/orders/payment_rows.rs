@@ -2,8 +2,8 @@
 
 use sea_orm::sea_query::{self, Expr};
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ConnectionTrait, DbErr, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder,
-    QuerySelect, Select,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DbErr, EntityTrait, ExprTrait, IntoActiveModel, QueryFilter,
+    QueryOrder, QuerySelect, Select,
 };
 use shop_platform::gateway::PaymentReport;
 
@@ -18,6 +18,14 @@ pub(super) async fn for_order(db: &impl ConnectionTrait, order_id: &str) -> Resu
 /// Selects the payments of these orders that are in this state.
 pub(super) fn in_state(order_ids: Vec<String>, state: PaymentState) -> Select<Entity> {
     Entity::find().filter(Column::OrderId.is_in(order_ids)).filter(Column::State.eq(state))
+}
+
+/// Selects the payments of these orders that the gateway can still charge, sorted by their order.
+pub(super) fn chargeable(order_ids: Vec<String>) -> Select<Entity> {
+    Entity::find()
+        .filter(Column::OrderId.is_in(order_ids))
+        .filter(Column::State.is_in(PaymentState::CHARGEABLE))
+        .order_by_asc(Column::OrderId)
 }
 
 pub(super) fn by_gateway_ids(ids: &[String]) -> Select<Entity> {
@@ -37,6 +45,8 @@ pub(super) async fn mark_paid(
     charge: &PaymentReport,
     now_ms: i64,
 ) -> Result<bool, DbErr> {
+    // An unmatched payment has the charge's amount. If the order has another, its `failure` says so.
+    let is_adoptable = Column::State.eq(PaymentState::Unmatched).and(Column::Failure.is_null());
     let moved = Entity::update_many()
         .col_expr(Column::State, Expr::value(PaymentState::Paid))
         .col_expr(Column::PaysOrder, Expr::value(true))
@@ -46,7 +56,7 @@ pub(super) async fn mark_paid(
         .filter(Column::OrderId.eq(order_id))
         .filter(Column::AmountMinor.eq(charge.amount_minor))
         .filter(Column::Currency.eq(&charge.currency))
-        .filter(Column::State.is_in(PaymentState::UNCHARGED))
+        .filter(Column::State.is_in(PaymentState::UNCHARGED).or(is_adoptable))
         .exec(tx)
         .await?;
     Ok(moved.rows_affected == 1)

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use shop_platform::access::is_valid_id;
 use shop_platform::database;
 use shop_platform::gateway::{GatewayError, NewPayment, PaymentReport, PaymentStatus, RefundTotals};
+use url::Url;
 
 use super::context::OrderContext;
 use super::error::OrderError;
@@ -15,7 +16,7 @@ use super::tables::payment::{ActiveModel, Model};
 use super::tables::{OrderState, PaymentState, order};
 use super::{payment_rows, reader, settlement};
 
-/// The limit of payments of one order. It keeps a thief from trying stolen cards on it.
+/// The limit of payments of one order, including rejected ones. It keeps a thief from trying stolen cards on it.
 const MAX_ATTEMPTS: usize = 10;
 
 /// How a buyer wants to pay.
@@ -24,7 +25,8 @@ const MAX_ATTEMPTS: usize = 10;
 pub(super) struct PaymentRequest {
     /// The gateway's id of the buyer's card, such as `pm_card_visa`, or a kind of wallet, such as `alipay`.
     method: String,
-    /// Where the gateway's page sends the buyer afterwards. Wallets and cards with 3-D Secure need it.
+    /// Where the gateway's page sends the buyer afterwards. Wallets and cards with 3-D Secure need it. It must be on one
+    /// of the shop's hosts.
     return_url: Option<String>,
 }
 
@@ -44,12 +46,14 @@ pub(super) async fn start(
     order_id: &str,
     request: PaymentRequest,
 ) -> Result<PaymentResponse, OrderError> {
-    let order = reader::read_own_row(&context.db, user_id, order_id).await?;
+    // A rejection is stored only after the gateway's response, so concurrent requests would all pass the limit of attempts.
+    let _one_at_a_time = context.payment_locks.lock(format!("{user_id} {order_id}")).await;
+    let (order, earlier) = reader::read_own_with_payments(&context.db, user_id, order_id).await?;
     require_unpaid(&order)?;
     if !is_valid_id(&request.method) {
         return Err(OrderError::InvalidMethod);
     }
-    let earlier = payment_rows::for_order(&context.db, order_id).await?;
+    let return_url = request.return_url.map(|url| parse_return_url(&url, &context.return_hosts)).transpose()?;
     let mut unconfirmed = None;
     if let Some(open) = earlier.iter().find(|payment| payment.state == PaymentState::Started) {
         let report = if open.method == request.method {
@@ -66,10 +70,23 @@ pub(super) async fn start(
         }
     }
     let gateway_id = match unconfirmed {
-        Some(gateway_id) => gateway_id,
+        Some(gateway_id) => store(context, &order, &request.method, gateway_id).await?,
         None => create(context, &order, &request.method, earlier.len()).await?,
     };
-    respond(context, context.gateway.confirm(&gateway_id, request.return_url.as_deref()).await?).await
+    respond(context, context.gateway.confirm(&gateway_id, return_url.as_deref()).await?).await
+}
+
+/// Accepts only the shop's own hosts, so that nobody can make a link to the gateway's page that leads on to another site.
+/// Returns the normalized URL, which the gateway cannot read in another way.
+fn parse_return_url(text: &str, hosts: &[String]) -> Result<String, OrderError> {
+    let url = Url::parse(text).map_err(|_| OrderError::InvalidReturnUrl)?;
+    let host = url.host_str().unwrap_or_default();
+    let is_allowed = hosts.iter().any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(host));
+    if is_allowed && matches!(url.scheme(), "http" | "https") {
+        Ok(url.into())
+    } else {
+        Err(OrderError::InvalidReturnUrl)
+    }
 }
 
 /// Cancels a payment unless it is too late, and returns its state.
@@ -103,7 +120,7 @@ fn require_unpaid(order: &order::Model) -> Result<(), OrderError> {
     if order.state == OrderState::Created { Ok(()) } else { Err(OrderError::NotPayable(order.state)) }
 }
 
-/// Creates and stores a payment, and returns its id at the gateway. If a concurrent request was faster, returns the id of that one.
+/// Creates and stores a payment, and returns its id at the gateway. If another instance was faster, returns the id of that one.
 async fn create(
     context: &OrderContext,
     order: &order::Model,
@@ -116,17 +133,31 @@ async fn create(
     let new = NewPayment { order_id: &order.id, amount_minor: order.amount_minor, currency: &order.currency, method };
     let gateway_id = match context.gateway.create(new, &format!("{}-{attempt}-{method}", order.id)).await {
         Err(GatewayError::Rejected(reason) | GatewayError::NotFound(reason)) => {
+            let payment = Model::rejected(order, method.to_owned(), reason.clone(), context.clock.now_ms());
+            let tx = context.txn.begin().await?;
+            database::insert_all::<ActiveModel>(&tx, vec![payment]).await?;
+            tx.commit().await?;
             return Err(OrderError::PaymentRejected(reason));
         }
         created => created?,
     };
+    store(context, order, method, gateway_id).await
+}
 
+/// Stores the payment unless the order has an open one, and returns the gateway's id of the stored payment. After `Ok`, no
+/// failover can lose its row, so the gateway may charge it.
+async fn store(
+    context: &OrderContext,
+    order: &order::Model,
+    method: &str,
+    gateway_id: String,
+) -> Result<String, OrderError> {
     // The closer takes the same lock. So it either finds this payment and cancels it, or has closed the order already.
     let tx = context.txn.begin().await?;
     require_unpaid(&reader::lock(&tx, &order.id).await?)?;
     let mut stored = payment_rows::for_order(&tx, &order.id).await?.into_iter();
     if let Some(other) = stored.find(|other| other.state == PaymentState::Started || other.gateway_id == gateway_id) {
-        tx.rollback().await;
+        tx.rollback_and_confirm().await?;
         return Ok(other.gateway_id);
     }
     let payment = Model::started(order, gateway_id.clone(), method.to_owned(), context.clock.now_ms());

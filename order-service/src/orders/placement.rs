@@ -9,7 +9,8 @@ use sea_orm::{ConnectionTrait, DbErr, EntityTrait};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use shop_platform::events::OrderItem;
-use shop_platform::{database, money};
+use shop_platform::publisher::PublishError;
+use shop_platform::{database, gateway, money};
 use uuid::Uuid;
 
 use super::catalogue::Catalogue;
@@ -22,6 +23,8 @@ use super::{coupons, messages, stock};
 /// Different products in one order.
 const MAX_ITEMS: usize = 50;
 const MAX_KEY_BYTES: usize = 128;
+/// One request survives each deadlock, so this is enough for a key that is sent ten times at once.
+const MAX_DEADLOCK_RETRIES: u32 = 10;
 
 /// A buyer's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,18 +61,56 @@ pub(super) async fn place(
     // the first request has used the key, and the coupon if there is one.
     let error = match place_new(context, user_id, key, new).await {
         Ok(order) => return Ok(order),
+        Err(error @ OrderError::Publish(PublishError::InDoubt)) => return Err(error),
         Err(error) => error,
     };
-    match idempotency_key::Entity::find_by_id((user_id.to_owned(), key.to_owned())).one(&context.db).await? {
-        Some(used) if used.request_sha256 == fingerprint(new) => {
-            Ok(serde_json::from_str(&used.reply).map_err(|error| DbErr::Json(error.to_string()))?)
+    if find_key(&context.db, user_id, key).await?.is_none() {
+        return Err(error);
+    }
+    // A primary that is cut off or demoted also shows the orders that a failover loses.
+    let Ok(Some(used)) = find_confirmed_key(context, user_id, key).await else {
+        return Err(OrderError::Publish(PublishError::InDoubt));
+    };
+    if used.request_sha256 != fingerprint(new) {
+        return Err(OrderError::KeyReused);
+    }
+    Ok(serde_json::from_str(&used.reply).map_err(|error| DbErr::Json(error.to_string()))?)
+}
+
+async fn find_key(
+    db: &impl ConnectionTrait,
+    user_id: &str,
+    key: &str,
+) -> Result<Option<idempotency_key::Model>, DbErr> {
+    idempotency_key::Entity::find_by_id((user_id.to_owned(), key.to_owned())).one(db).await
+}
+
+/// Reads the key, and waits until no failover can lose it.
+async fn find_confirmed_key(
+    context: &OrderContext,
+    user_id: &str,
+    key: &str,
+) -> Result<Option<idempotency_key::Model>, OrderError> {
+    let tx = context.txn.begin().await?;
+    let used = find_key(&tx, user_id, key).await?;
+    tx.rollback_and_confirm().await?;
+    Ok(used)
+}
+
+/// Retries after a deadlock. MySQL and MariaDB have one when two requests wait for a key whose first request rolls back.
+async fn place_new(context: &OrderContext, user_id: &str, key: &str, new: &NewOrder) -> Result<Order, OrderError> {
+    let mut retries = 0;
+    loop {
+        match try_place(context, user_id, key, new).await {
+            Err(OrderError::Database(error)) if database::is_deadlock(&error) && retries < MAX_DEADLOCK_RETRIES => {
+                retries += 1;
+            }
+            result => return result,
         }
-        Some(_) => Err(OrderError::KeyReused),
-        None => Err(error),
     }
 }
 
-async fn place_new(context: &OrderContext, user_id: &str, key: &str, new: &NewOrder) -> Result<Order, OrderError> {
+async fn try_place(context: &OrderContext, user_id: &str, key: &str, new: &NewOrder) -> Result<Order, OrderError> {
     let order = price(context, user_id, new).await?;
     let used = idempotency_key::Model {
         user_id: user_id.to_owned(),
@@ -108,12 +149,13 @@ async fn price(context: &OrderContext, user_id: &str, new: &NewOrder) -> Result<
     }
     let currency = currency.expect("a valid order has items").clone();
     let total_minor = money::sum(items.iter().map(|item| (item.unit_price_minor, item.quantity)))?;
-    let discount_minor = match &new.coupon {
+    let coupon_minor = match &new.coupon {
         Some(coupon) => coupons::discount(&context.db, user_id, coupon, &currency, context.clock.now_ms()).await?,
         None => 0,
     };
-    let discount_minor = discount_minor.min(total_minor);
+    let discount_minor = payable_discount(total_minor, coupon_minor, &currency);
     let amount_minor = total_minor - discount_minor;
+    require_payable(amount_minor, &currency)?;
     let now_ms = context.clock.now_ms();
     let is_free = amount_minor == 0;
     // The id cannot be guessed: 74 of its bits are random.
@@ -129,6 +171,23 @@ async fn price(context: &OrderContext, user_id: &str, new: &NewOrder) -> Result<
         ..order::Model::created(id, user_id.to_owned(), now_ms)
     };
     Ok(Order { row, items })
+}
+
+/// Returns what a coupon takes off the total. It leaves either nothing to pay, or at least the gateway's minimum.
+fn payable_discount(total_minor: i64, coupon_minor: i64, currency: &str) -> i64 {
+    if coupon_minor >= total_minor {
+        return total_minor;
+    }
+    (total_minor - gateway::minimum_charge_minor(currency)).clamp(0, coupon_minor)
+}
+
+/// Rejects an amount that is neither free nor high enough for the gateway.
+pub(super) fn require_payable(amount_minor: i64, currency: &str) -> Result<(), OrderError> {
+    let minimum_minor = gateway::minimum_charge_minor(currency);
+    if (1..minimum_minor).contains(&amount_minor) {
+        return Err(OrderError::BelowMinimum(money::display(minimum_minor, currency)));
+    }
+    Ok(())
 }
 
 fn validate(key: &str, new: &NewOrder) -> Result<(), OrderError> {

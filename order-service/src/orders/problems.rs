@@ -24,6 +24,7 @@ impl From<SaleError> for Problem {
     fn from(error: SaleError) -> Problem {
         let (status, name) = match error {
             SaleError::Database(error) => return error.into(),
+            SaleError::Publish(error) => return error.into(),
             SaleError::Stock(error) => return error.into(),
             SaleError::Amount(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
             SaleError::Id => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_sale_id"),

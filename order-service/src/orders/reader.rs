@@ -12,7 +12,7 @@ use shop_platform::service::Transaction;
 use super::context::OrderContext;
 use super::error::OrderError;
 use super::tables::order::{Column, Entity};
-use super::tables::{order, order_item};
+use super::tables::{order, order_item, payment};
 
 const LIST_LIMIT: u64 = 100;
 /// The pages show the last hex digits of an id as the short order number.
@@ -55,6 +55,14 @@ pub async fn read(db: &impl ConnectionTrait, id: &str) -> Result<Order, OrderErr
     read_all(db, vec![id.to_owned()]).await?.pop().ok_or_else(|| OrderError::UnknownOrder(id.to_owned()))
 }
 
+/// Reads the order, and waits until no failover can change what was read.
+pub(super) async fn read_confirmed(context: &OrderContext, id: &str) -> Result<Order, OrderError> {
+    let tx = context.txn.begin().await?;
+    let order = read(&tx, id).await?;
+    tx.rollback_and_confirm().await?;
+    Ok(order)
+}
+
 /// Reads the order if it belongs to this user. The error does not tell whether somebody else has such an order.
 pub(super) async fn read_own(db: &DatabaseConnection, user_id: &str, id: &str) -> Result<Order, OrderError> {
     let order = read(db, id).await?;
@@ -65,6 +73,23 @@ pub(super) async fn read_own(db: &DatabaseConnection, user_id: &str, id: &str) -
 pub(super) async fn read_own_row(db: &DatabaseConnection, user_id: &str, id: &str) -> Result<order::Model, OrderError> {
     let row = Entity::find_by_id(id).one(db).await?;
     row.filter(|row| row.user_id == user_id).ok_or_else(|| OrderError::UnknownOrder(id.to_owned()))
+}
+
+/// Like [`read_own_row`], with the order's payments from the same query, oldest first.
+pub(super) async fn read_own_with_payments(
+    db: &DatabaseConnection,
+    user_id: &str,
+    id: &str,
+) -> Result<(order::Model, Vec<payment::Model>), OrderError> {
+    let payments = Entity::belongs_to(payment::Entity).from(Column::Id).to(payment::Column::OrderId);
+    let query = Entity::find_by_id(id).join(JoinType::LeftJoin, payments.into()).order_by_asc(payment::Column::Id);
+    let mut rows = query.select_also(payment::Entity).all(db).await?.into_iter();
+    match rows.next() {
+        Some((order, first)) if order.user_id == user_id => {
+            Ok((order, first.into_iter().chain(rows.filter_map(|(_, payment)| payment)).collect()))
+        }
+        _ => Err(OrderError::UnknownOrder(id.to_owned())),
+    }
 }
 
 /// Locks the orders that exist until the transaction ends. All transactions lock in the same order.
@@ -86,7 +111,10 @@ pub(super) async fn begin_and_lock(
     let order = read_all(&context.db, vec![id.to_owned()]).await?.pop();
     let tx = context.txn.begin().await?;
     let locked = lock_all(&tx, vec![id.to_owned()]).await?.pop();
-    Ok((tx, order.zip(locked).map(|(order, row)| Order { row, ..order })))
+    let Some(row) = locked else { return Ok((tx, None)) };
+    // During a failover, the first read may have reached a server that lacks the order.
+    let order = order.ok_or_else(|| DbErr::RecordNotFound(format!("items of order {id}")))?;
+    Ok((tx, Some(Order { row, ..order })))
 }
 
 /// Lists this user's newest orders.

@@ -91,11 +91,14 @@ async fn compare(
                 report
                     .problems
                     .push(format!("the gateway has charged payment {id} for an order that this shop does not know"));
-                report.problems.truncate(MAX_PROBLEMS);
+            }
+            SettlementResult::Unmatched => {
+                report.problems.push(format!("payment {id} was unknown, and cannot pay its order"));
             }
             _ if kind == ChangeKind::Charge => report.settled += 1,
             _ => report.refunded += 1,
         }
     }
+    report.problems.truncate(MAX_PROBLEMS);
     Ok(())
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use aide::axum::ApiRouter;
 use aide::axum::routing::{get, post};
 use axum::Json;
-use axum::extract::{FromRef, State};
+use axum::extract::{DefaultBodyLimit, FromRef, State};
 use axum::http::StatusCode;
 use axum::response::NoContent;
 use mq_admin::explain::Explanation;
 use schemars::JsonSchema;
+use sea_orm::DbErr;
 use serde::{Deserialize, Serialize};
 use shop_platform::access::AccessControl;
 use shop_platform::http::{
@@ -18,10 +19,11 @@ use shop_platform::http::{
     Reply, SessionUser,
 };
 use shop_platform::sales::{
-    GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleWithStats,
+    GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleListQuery, SaleWithStats,
     StockReleaseRequest, StockTopUpRequest,
 };
 
+use super::campaigns::CampaignStore;
 use super::catalogue::{Catalogue, NewProduct};
 use super::context::OrderContext;
 use super::pagination::{self, OrderFilter, Page, PageCursor, RefundFilter};
@@ -34,7 +36,7 @@ use super::settlement::{self, SettlementResult};
 use super::stock::{self, ProductStock};
 use super::tables::{OrderState, coupon, order, payment, product, sale};
 use super::users::{LoginRequest, UserStore};
-use super::webhooks::VerifiedWebhook;
+use super::webhooks::{MAX_WEBHOOK_BYTES, VerifiedWebhook};
 use super::{closer, coupons, payment_rows, refunds, removal, shipping};
 
 pub const ABOUT: ApiInfo = ApiInfo {
@@ -60,6 +62,7 @@ pub struct AppStateInner {
     pub(super) users: UserStore,
     pub(super) catalogue: Catalogue,
     pub(super) sales: SaleStore,
+    pub(super) campaigns: CampaignStore,
     /// Queries the brokers about messages.
     pub(super) admin: mq_admin::Admin,
 }
@@ -92,7 +95,7 @@ pub fn routes() -> ApiRouter<AppState> {
         .api_route("/admin/payments", get(all_payments))
         .api_route("/admin/refunds", get(all_refunds))
         .api_route("/admin/stock", get(all_stock))
-        .api_route("/gateway/webhook", post(webhook))
+        .api_route("/gateway/webhook", post(webhook).layer(DefaultBodyLimit::max(MAX_WEBHOOK_BYTES)))
         .api_route("/reconciliation", post(reconcile))
         .api_route("/sales", post(create_sale).get(recent_sales))
         .api_route("/sales/{id}", get(sale_stats))
@@ -221,7 +224,11 @@ async fn pay(
     Path(id): Path<String>,
     JsonBody(request): JsonBody<PaymentRequest>,
 ) -> Result<AcceptedResponse<PaymentResponse>, Problem> {
-    Ok(AcceptedResponse(Box::pin(payments::start(&app.orders, &user, &id, request)).await?))
+    // In a task of its own, a rejected card counts as an attempt also if the client hangs up.
+    let paying = tokio::spawn(async move { Box::pin(payments::start(&app.orders, &user, &id, request)).await });
+    let response =
+        paying.await.unwrap_or_else(|error| Err(DbErr::Custom(format!("the payment's task failed: {error}")).into()));
+    Ok(AcceptedResponse(response?))
 }
 
 /// All attempts to pay an order, oldest first.
@@ -230,8 +237,8 @@ async fn read_payments(
     SessionUser(user): SessionUser,
     Path(id): Path<String>,
 ) -> Reply<Vec<payment::Model>> {
-    reader::read_own_row(&app.orders.db, &user, &id).await?;
-    Ok(Json(payment_rows::for_order(&app.orders.db, &id).await?))
+    let (_, payments) = reader::read_own_with_payments(&app.orders.db, &user, &id).await?;
+    Ok(Json(payments))
 }
 
 async fn cancel(State(app): State<AppState>, SessionUser(user): SessionUser, Path(id): Path<String>) -> Reply<Order> {
@@ -335,8 +342,12 @@ async fn create_sale(
 }
 
 /// The sales that are not over, or ended within the last day.
-async fn recent_sales(State(app): State<AppState>, _: AdminUser) -> Reply<Vec<sale::Model>> {
-    Ok(Json(app.sales.list_recent().await?))
+async fn recent_sales(
+    State(app): State<AppState>,
+    _: AdminUser,
+    Query(query): Query<SaleListQuery>,
+) -> Reply<Vec<sale::Model>> {
+    Ok(Json(app.campaigns.list_recent(query).await?))
 }
 
 async fn sale_stats(State(app): State<AppState>, Path(id): Path<String>) -> Reply<SaleWithStats> {
@@ -345,15 +356,15 @@ async fn sale_stats(State(app): State<AppState>, Path(id): Path<String>) -> Repl
 
 /// Lets the sale open when it was planned to. One without a planned start opens now.
 async fn warm_up_sale(State(app): State<AppState>, _: AdminUser, Path(id): Path<String>) -> Reply<sale::Model> {
-    Ok(Json(app.sales.warm_up(&id).await?))
+    Ok(Json(app.campaigns.warm_up(&id).await?))
 }
 
 async fn start_sale(State(app): State<AppState>, _: AdminUser, Path(id): Path<String>) -> Reply<sale::Model> {
-    Ok(Json(app.sales.start(&id).await?))
+    Ok(Json(app.campaigns.start(&id).await?))
 }
 
 async fn stop_sale(State(app): State<AppState>, _: AdminUser, Path(id): Path<String>) -> Reply<sale::Model> {
-    Ok(Json(app.sales.stop(&id).await?))
+    Ok(Json(app.campaigns.stop(&id).await?))
 }
 
 async fn top_up_sale(
@@ -363,7 +374,7 @@ async fn top_up_sale(
     IdempotencyKey(key): IdempotencyKey,
     JsonBody(added): JsonBody<StockTopUpRequest>,
 ) -> Reply<sale::Model> {
-    Ok(Json(app.sales.top_up(&id, &key, added.units).await?))
+    Ok(Json(app.campaigns.top_up(&id, &key, added.units).await?))
 }
 
 /// Gives the units of a sale that is over back to its product, unless an admitted purchase still needs one.
@@ -373,7 +384,7 @@ async fn release_sale(
     Path(id): Path<String>,
     JsonBody(gate): JsonBody<StockReleaseRequest>,
 ) -> Reply<sale::Model> {
-    Ok(Json(app.sales.release(&id, gate).await?))
+    Ok(Json(app.campaigns.release(&id, gate).await?))
 }
 
 async fn gate_plan(
@@ -382,7 +393,7 @@ async fn gate_plan(
     Path(id): Path<String>,
     JsonBody(lost): JsonBody<GateStockSnapshotRequest>,
 ) -> Reply<GateStockSnapshot> {
-    Ok(Json(app.sales.plan_gate(&id, lost).await?))
+    Ok(Json(app.campaigns.plan_gate(&id, lost).await?))
 }
 
 async fn purchase(

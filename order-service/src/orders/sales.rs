@@ -10,19 +10,21 @@ use sea_orm::{
 };
 use shop_platform::clock::Clock;
 use shop_platform::money::{self, AmountError};
+use shop_platform::publisher::PublishError;
 use shop_platform::sales::{
     GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleOrder, SaleStats,
     SaleWithStats,
 };
 use shop_platform::{access, database};
 use thiserror::Error;
+use txn_sdk::{CommitError, TxnError};
 
 use super::catalogue::Catalogue;
 use super::error::OrderError;
 use super::reader::Order;
 use super::tables::sale::{ActiveModel, Column, Entity, Model};
 use super::tables::{OrderState, order, purchase};
-use super::{campaigns, stock};
+use super::{campaigns, placement, stock};
 
 pub const MAX_UNITS: i64 = 10_000_000;
 /// The limit of sales that are not over. The service in front of them looks at each of them several times a second.
@@ -57,7 +59,21 @@ pub enum SaleError {
     #[error(transparent)]
     Stock(#[from] OrderError),
     #[error(transparent)]
+    Publish(PublishError),
+    #[error(transparent)]
     Database(#[from] DbErr),
+}
+
+impl From<TxnError> for SaleError {
+    fn from(error: TxnError) -> SaleError {
+        SaleError::Publish(error.into())
+    }
+}
+
+impl From<CommitError> for SaleError {
+    fn from(error: CommitError) -> SaleError {
+        SaleError::Publish(error.into())
+    }
 }
 
 /// The orders of a sale that are in the same state and have the same number of units. A sale without orders has one group
@@ -80,8 +96,8 @@ impl From<order::Model> for SaleOrder {
 
 #[derive(Clone, Debug)]
 pub struct SaleStore {
-    pub(super) db: DatabaseConnection,
-    pub(super) clock: Clock,
+    db: DatabaseConnection,
+    clock: Clock,
 }
 
 impl SaleStore {
@@ -99,10 +115,11 @@ impl SaleStore {
         campaigns::check_times(new, now_ms)?;
         let products = Catalogue::new(self.db.clone()).find([new.product.as_str()].into_iter()).await?;
         let product = products.get(&new.product).ok_or_else(|| SaleError::Product(new.product.clone()))?;
-        if self.count_running().await? >= MAX_SALES {
+        if campaigns::count_running(&self.db, now_ms).await? >= MAX_SALES {
             return Err(SaleError::TooMany);
         }
         let sale = row(new, &product.currency, now_ms);
+        placement::require_payable(sale.unit_price_minor, &sale.currency)?;
         let tx = database::begin(&self.db).await?;
         match database::insert_all::<ActiveModel>(&tx, vec![sale.clone()]).await {
             // Somebody else created it at the same moment.
@@ -152,25 +169,6 @@ impl SaleStore {
         })
     }
 
-    /// Starts the next epoch. From now on, purchases of older gates are rejected. So the units that the plan counts as
-    /// left stay left until the new gate opens. Fails if somebody else has replaced the lost gate.
-    pub async fn plan_gate(&self, id: &str, lost: GateStockSnapshotRequest) -> Result<GateStockSnapshot, SaleError> {
-        let tx = database::begin(&self.db).await?;
-        let moved = Entity::update_many()
-            .col_expr(Column::Epoch, Expr::value(lost.epoch + 1))
-            .filter(Column::Id.eq(id))
-            .filter(Column::Epoch.eq(lost.epoch))
-            .exec(&tx)
-            .await?;
-        let sale = find(&tx, id).await?;
-        if moved.rows_affected == 0 {
-            return Err(SaleError::NewerGate(sale.id));
-        }
-        let orders = orders_for_sale(&tx, id).await?;
-        tx.commit().await?;
-        Ok(GateStockSnapshot { sale, orders: orders.into_iter().map(SaleOrder::from).collect() })
-    }
-
     pub async fn outcome(&self, wanted: &PurchaseQuery) -> Result<PurchaseOutcome, DbErr> {
         let PurchaseQuery { purchase_id, sale_id, user_id } = wanted;
         let purchase = purchase::Entity::find_by_id(purchase_id.clone());
@@ -186,6 +184,27 @@ impl SaleStore {
         let order = order.ok_or_else(|| DbErr::RecordNotFound(format!("order of purchase {purchase_id}")))?;
         Ok(PurchaseOutcome::Ordered { order_id: order.id, order_state: order.state })
     }
+}
+
+/// Starts the next epoch. From now on, purchases of older gates are rejected. So the units that the plan counts as
+/// left stay left until the new gate opens. Fails if somebody else has replaced the lost gate.
+pub async fn plan_gate(
+    tx: &impl ConnectionTrait,
+    id: &str,
+    lost: GateStockSnapshotRequest,
+) -> Result<GateStockSnapshot, SaleError> {
+    let moved = Entity::update_many()
+        .col_expr(Column::Epoch, Expr::value(lost.epoch + 1))
+        .filter(Column::Id.eq(id))
+        .filter(Column::Epoch.eq(lost.epoch))
+        .exec(tx)
+        .await?;
+    let sale = find(tx, id).await?;
+    if moved.rows_affected == 0 {
+        return Err(SaleError::NewerGate(sale.id));
+    }
+    let orders = orders_for_sale(tx, id).await?;
+    Ok(GateStockSnapshot { sale, orders: orders.into_iter().map(SaleOrder::from).collect() })
 }
 
 /// Locks a sale until the transaction ends. Orders are locked before it, and products after it.

@@ -5,9 +5,11 @@ use std::time::Duration;
 use shop_platform::events::{self, bodies, tag};
 use shop_platform::gateway::{GatewayClient, GatewayOptions};
 use shop_platform::http;
+use shop_platform::keyed_lock::KeyedLock;
 use shop_platform::sales::PURCHASES_GROUP;
 use shop_platform::service::{Service, ServiceContext};
 
+use super::campaigns::CampaignStore;
 use super::catalogue::Catalogue;
 use super::context::OrderContext;
 use super::routes::{self, AppState, AppStateInner};
@@ -39,12 +41,14 @@ pub struct OrderServiceOptions {
     pub preset_users: Vec<PresetUser>,
     /// The delay after which an unpaid order is closed.
     pub close_after: Duration,
+    /// The hosts that a payment's `return_url` may name. `*` allows all.
+    pub return_hosts: Vec<String>,
 }
 
 pub async fn open(context: ServiceContext, options: OrderServiceOptions) -> anyhow::Result<Service> {
     let mut service = Service::open(&context, &schemas::ORDERS).await?;
     let ServiceContext { db, clock, access, .. } = context;
-    let OrderServiceOptions { gateway, preset_users, close_after } = options;
+    let OrderServiceOptions { gateway, preset_users, close_after, return_hosts } = options;
     let users = UserStore::new(db.clone(), clock.clone(), access.clone());
     users.preset(preset_users).await?;
     let txn = service.producer(GROUP, PUBLISHED_TOPICS).await?;
@@ -54,8 +58,17 @@ pub async fn open(context: ServiceContext, options: OrderServiceOptions) -> anyh
         users,
         catalogue: Catalogue::new(db.clone()),
         sales: SaleStore::new(db.clone(), clock.clone()),
+        campaigns: CampaignStore { db: db.clone(), txn: txn.clone(), clock: clock.clone() },
         admin: mq_admin::Admin::with_client(txn.producer().client().clone()),
-        orders: OrderContext { db, clock, txn, gateway, close_after },
+        orders: OrderContext {
+            db,
+            clock,
+            txn,
+            gateway,
+            close_after,
+            return_hosts,
+            payment_locks: KeyedLock::default(),
+        },
     };
     let app = AppState(shared.into());
     add_consumers(&mut service, &app)?;
@@ -63,7 +76,7 @@ pub async fn open(context: ServiceContext, options: OrderServiceOptions) -> anyh
         Ok(reconciliation::run(&app.orders, false).await.map(drop)?)
     });
     service.add_job("the expiry of sales and rows", EXPIRY_INTERVAL, app.clone(), |app| async move {
-        app.sales.release_expired().await?;
+        app.campaigns.release_expired().await?;
         Ok(expiry::delete_expired_rows(&app.orders.db, app.orders.clock.now_ms()).await?)
     });
     Ok(service.with_router(http::api_router(routes::ABOUT, routes::routes(), app)))

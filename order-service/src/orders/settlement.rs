@@ -1,12 +1,15 @@
 //! Brings a payment and its order up to date with the gateway's report. Webhooks, the closer, refunds and reconciliation all end
 //! here, and a report may come twice or late.
+//!
+//! A charge without a row may be the right one, because the database may have been restored, or be a copy. So the shop does not
+//! refund it. It pays its order if it can, and otherwise waits for an operator.
 
 use schemars::JsonSchema;
 use sea_orm::QuerySelect;
 use serde::Serialize;
 use shop_platform::database;
 use shop_platform::events;
-use shop_platform::gateway::{PaymentReport, PaymentStatus};
+use shop_platform::gateway::{GatewayError, PaymentReport, PaymentStatus};
 
 use super::context::OrderContext;
 use super::error::OrderError;
@@ -28,16 +31,52 @@ pub(super) enum SettlementResult {
     Ignored,
     /// A charge names an order that this shop does not know. It may belong to another shop with the same account.
     UnknownOrder,
+    /// A charge had no row, and cannot pay its order. It waits for an operator.
+    Unmatched,
 }
 
 /// Reads a payment from the gateway, and settles it.
 pub(super) async fn refresh(context: &OrderContext, gateway_id: &str) -> Result<SettlementResult, OrderError> {
-    settle(context, &context.gateway.payment(gateway_id).await?).await
+    match context.gateway.payment(gateway_id).await {
+        Err(GatewayError::NotFound(reason)) => {
+            // If the payment is ours, the API key is wrong. The report must then come again, until somebody has fixed that.
+            let tx = context.txn.begin().await?;
+            let stored = payment_rows::by_gateway_ids(&[gateway_id.to_owned()]).one(&tx).await?;
+            tx.rollback_and_confirm().await?;
+            if stored.is_some() {
+                return Err(GatewayError::NotFound(reason).into());
+            }
+            tracing::warn!(gateway_id, reason, "ignored a payment of another account, which the API key cannot read");
+            Ok(SettlementResult::Ignored)
+        }
+        report => settle(context, &report?).await,
+    }
 }
 
 /// After `Ok`, the gateway need not report this state again.
 pub(super) async fn settle(context: &OrderContext, report: &PaymentReport) -> Result<SettlementResult, OrderError> {
     let Some(order_id) = &report.order_id else { return Ok(SettlementResult::Ignored) };
+    let mut result = Box::pin(settle_stored(context, order_id, report)).await?;
+    if result == SettlementResult::UnknownOrder {
+        Box::pin(store_if_missing(context, order_id, report)).await?;
+        result = Box::pin(settle_stored(context, order_id, report)).await?;
+    }
+    if result == SettlementResult::UnknownOrder {
+        tracing::error!(
+            gateway_id = report.id,
+            order_id,
+            "the gateway has charged for an order that this shop does not know"
+        );
+    }
+    Ok(result)
+}
+
+/// Returns `UnknownOrder` for any charge that has no row.
+async fn settle_stored(
+    context: &OrderContext,
+    order_id: &str,
+    report: &PaymentReport,
+) -> Result<SettlementResult, OrderError> {
     let is_kept = report.status == PaymentStatus::Charged && report.refundable_minor() > 0;
     if !is_kept || !pay(context, order_id, report).await? {
         return record(context, order_id, report).await;
@@ -46,6 +85,29 @@ pub(super) async fn settle(context: &OrderContext, report: &PaymentReport) -> Re
         record(context, order_id, report).await?;
     }
     Ok(SettlementResult::Paid)
+}
+
+/// Stores a charge for one of our orders, unless it has a row.
+async fn store_if_missing(context: &OrderContext, order_id: &str, charge: &PaymentReport) -> Result<(), OrderError> {
+    let tx = context.txn.begin().await?;
+    let order = reader::lock_all(&tx, vec![order_id.to_owned()]).await?.pop();
+    let stored = payment_rows::by_gateway_ids(std::slice::from_ref(&charge.id)).one(&tx).await?;
+    let (Some(order), None) = (order, stored) else {
+        tx.rollback().await;
+        return Ok(());
+    };
+    let has_orders_amount = (charge.amount_minor, &charge.currency) == (order.amount_minor, &order.currency);
+    // In any other state, a concurrent report of this charge could refund it before it has paid its order.
+    let payment = Model {
+        state: PaymentState::Unmatched,
+        failure: (!has_orders_amount).then(|| "the charge has another amount than the order".to_owned()),
+        amount_minor: charge.amount_minor,
+        currency: charge.currency.clone(),
+        ..Model::started(&order, charge.id.clone(), String::new(), context.clock.now_ms())
+    };
+    database::insert_all::<ActiveModel>(&tx, vec![payment]).await?;
+    tx.commit().await?;
+    Ok(())
 }
 
 /// Records everything except a charge that pays its order.
@@ -57,28 +119,19 @@ async fn record(
     let now_ms = context.clock.now_ms();
     let (mut tx, order) = reader::begin_and_lock(context, order_id).await?;
     let stored = payment_rows::by_gateway_ids(std::slice::from_ref(&report.id)).lock_exclusive().one(&tx).await?;
-    let before = match (stored, &order) {
-        (Some(payment), _) if payment.order_id == order_id => payment,
-        // Somebody else has charged the buyer for our order, for example the gateway's staff.
-        (None, Some(order)) if report.status == PaymentStatus::Charged => {
-            let payment = Model::started(&order.row, report.id.clone(), String::new(), now_ms);
-            database::insert_all::<ActiveModel>(&tx, vec![payment.clone()]).await?;
-            payment
-        }
-        (None, _) if report.status != PaymentStatus::Charged => return Ok(SettlementResult::Ignored),
-        _ => {
-            tracing::error!(
-                gateway_id = report.id,
-                order_id,
-                "the gateway has charged for an order that this shop does not know"
-            );
-            return Ok(SettlementResult::UnknownOrder);
-        }
+    let Some(before) = stored.filter(|payment| payment.order_id == order_id) else {
+        tx.rollback_and_confirm().await?;
+        let is_charged = report.status == PaymentStatus::Charged;
+        return Ok(if is_charged { SettlementResult::UnknownOrder } else { SettlementResult::Ignored });
     };
     let after = updated(&before, report);
+    let is_unmatched = after.state == PaymentState::Unmatched;
+    if is_unmatched {
+        tracing::error!(order_id, after.gateway_id, "a charge is unmatched; see GET /admin/refunds");
+    }
     if after == before {
         tx.rollback_and_confirm().await?;
-        return Ok(SettlementResult::Unchanged);
+        return Ok(if is_unmatched { SettlementResult::Unmatched } else { SettlementResult::Unchanged });
     }
     payment_rows::save(&tx, Model { updated_ms: now_ms, ..after.clone() }).await?;
     if after.refund_failures > before.refund_failures {
@@ -100,7 +153,7 @@ async fn record(
         _ => {}
     }
     tx.commit().await?;
-    Ok(SettlementResult::Updated)
+    Ok(if is_unmatched { SettlementResult::Unmatched } else { SettlementResult::Updated })
 }
 
 /// Returns the payment after a report that has not paid its order.
@@ -118,7 +171,9 @@ fn updated(before: &Model, report: &PaymentReport) -> Model {
             after.state = PaymentState::Declined;
             after.failure = Some(reason.clone());
         }
-        PaymentStatus::Cancelled if before.state == PaymentState::Started => after.state = PaymentState::Cancelled,
+        PaymentStatus::Cancelled if PaymentState::CHARGEABLE.contains(&before.state) => {
+            after.state = PaymentState::Cancelled;
+        }
         _ => {}
     }
     let refunds = &report.refunds;
@@ -145,7 +200,9 @@ fn updated(before: &Model, report: &PaymentReport) -> Model {
 mod tests {
     use shop_platform::gateway::RefundTotals;
 
-    use super::PaymentState::{Cancelled, Declined, Paid, RefundDue, RefundFailed, Refunded, Repaid, Started};
+    use super::PaymentState::{
+        Cancelled, Declined, Paid, RefundDue, RefundFailed, Refunded, Repaid, Started, Unmatched,
+    };
     use super::*;
     use crate::orders::tables::order;
 
@@ -161,7 +218,11 @@ mod tests {
             ((Started, 0, 0), (&charged, 0, 0, 0), RefundDue),
             ((Started, 0, 0), (&charged, 2, 0, 88), Refunded),
             ((Started, 0, 0), (&charged, 3, 1, 0), RefundDue),
+            ((Declined, 0, 0), (&PaymentStatus::Cancelled, 0, 0, 0), Cancelled),
             ((Declined, 0, 0), (&charged, 0, 0, 0), RefundDue),
+            ((Unmatched, 0, 0), (&charged, 0, 0, 0), Unmatched),
+            ((Unmatched, 0, 0), (&charged, 3, 1, 0), Unmatched),
+            ((Unmatched, 0, 0), (&charged, 2, 0, 88), Refunded),
             ((Paid, 0, 0), (&declined, 0, 0, 0), Paid),
             ((Paid, 0, 0), (&charged, 2, 0, 10), Paid),
             ((Paid, 1, 0), (&charged, 3, 1, 0), Paid),

@@ -12,16 +12,20 @@ use std::collections::{BTreeMap, HashMap};
 use schemars::JsonSchema;
 use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, JoinType, QueryFilter, QuerySelect,
+    ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, JoinType, QueryFilter,
+    QuerySelect, Select,
 };
 use serde::{Deserialize, Serialize};
-use shop_platform::database;
+use shop_platform::{database, money};
 
 use super::catalogue;
 use super::error::OrderError;
 use super::reader::Order;
 use super::tables::product::{Column, Entity};
 use super::tables::{OrderState, order, order_item, sale};
+
+/// The limit of a product's units in all unpaid orders of one buyer, who could otherwise empty the shop without paying.
+const MAX_UNPAID_UNITS: i64 = money::MAX_QUANTITY;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProductStock {
@@ -35,12 +39,35 @@ pub struct ProductStock {
     pub left: i64,
 }
 
-/// Holds the units of a new order. After an error the transaction must be rolled back.
+/// Holds the units of an order that the transaction has inserted. After an error the transaction must be rolled back.
 pub(super) async fn hold(tx: &impl ConnectionTrait, order: &Order) -> Result<(), OrderError> {
     for (product, units) in units_by_product(std::slice::from_ref(order)) {
         take(tx, &product, units).await?;
     }
-    Ok(())
+    // The products are locked now, so this read sees every other order of them. It must be the transaction's first read,
+    // because that one fixes the snapshot on MySQL and MariaDB.
+    let held: Vec<(String, i64)> = held_units(tx)
+        .filter(order::Column::UserId.eq(order.row.user_id.as_str()))
+        .filter(order_item::Column::Product.is_in(order.items.iter().map(|item| item.product.as_str())))
+        .into_tuple()
+        .all(tx)
+        .await?;
+    match held.into_iter().find(|(_, units)| *units > MAX_UNPAID_UNITS) {
+        Some((product, _)) => Err(OrderError::TooManyUnpaid { product, limit: MAX_UNPAID_UNITS }),
+        None => Ok(()),
+    }
+}
+
+/// Selects each product of the unpaid orders, with the sum of its units.
+fn held_units(db: &impl ConnectionTrait) -> Select<order_item::Entity> {
+    let orders = order_item::Entity::belongs_to(order::Entity).from(order_item::Column::OrderId).to(order::Column::Id);
+    order_item::Entity::find()
+        .join(JoinType::InnerJoin, orders.into())
+        .filter(order::Column::State.eq(OrderState::Created))
+        .select_only()
+        .column(order_item::Column::Product)
+        .column_as(database::sum(db, Expr::col(order_item::Column::Quantity)), "held")
+        .group_by(order_item::Column::Product)
 }
 
 /// Returns the units of orders to their products. The same transaction changes the orders, so they return only once.
@@ -82,17 +109,7 @@ fn units_by_product(orders: &[Order]) -> BTreeMap<String, i64> {
 pub(super) async fn count(db: &DatabaseConnection) -> Result<Vec<ProductStock>, DbErr> {
     let snapshot = database::snapshot(db).await?;
     let products = catalogue::listed().all(&snapshot).await?;
-    let orders = order_item::Entity::belongs_to(order::Entity).from(order_item::Column::OrderId).to(order::Column::Id);
-    let held: Vec<(String, i64)> = order_item::Entity::find()
-        .join(JoinType::InnerJoin, orders.into())
-        .filter(order::Column::State.eq(OrderState::Created))
-        .select_only()
-        .column(order_item::Column::Product)
-        .column_as(database::sum(db, Expr::col(order_item::Column::Quantity)), "held")
-        .group_by(order_item::Column::Product)
-        .into_tuple()
-        .all(&snapshot)
-        .await?;
+    let held: Vec<(String, i64)> = held_units(db).into_tuple().all(&snapshot).await?;
     let sales = sale::Entity::find().filter(sale::Column::HoldsStock.eq(true)).all(&snapshot).await?;
     snapshot.rollback().await?;
     let held: HashMap<String, i64> = held.into_iter().collect();

@@ -7,8 +7,11 @@ use serde::{Deserialize, Serialize};
 // The API of flash sales has these two as well.
 pub use shop_platform::sales::{OrderState, sale};
 
-/// `started -> paid -> refund_due -> refunded`, or `started -> declined` or `cancelled`. A charge that does not pay its order is
-/// never `paid`. `refund_failed` waits for an operator. It becomes `repaid` if they return the money outside the gateway.
+/// `started -> paid -> refund_due -> refunded`, or `started -> declined -> cancelled`, where `declined` is optional.
+/// A charge that does not pay its order is never `paid`.
+/// `refund_failed` waits for an operator. It becomes `repaid` if they return the money outside the gateway.
+/// `rejected` is an attempt for which the gateway has created no payment, for example because of an unknown card.
+/// `unmatched` is a charge that had no row, and could not pay its order. It waits for an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, EnumIter, DeriveActiveEnum, Serialize, Deserialize, JsonSchema)]
 #[sea_orm(rs_type = "String", db_type = "String(StringLen::N(16))")]
 #[serde(rename_all = "snake_case")]
@@ -19,6 +22,10 @@ pub enum PaymentState {
     Declined,
     #[sea_orm(string_value = "cancelled")]
     Cancelled,
+    #[sea_orm(string_value = "rejected")]
+    Rejected,
+    #[sea_orm(string_value = "unmatched")]
+    Unmatched,
     #[sea_orm(string_value = "paid")]
     Paid,
     #[sea_orm(string_value = "refund_due")]
@@ -32,7 +39,10 @@ pub enum PaymentState {
 }
 
 impl PaymentState {
-    pub const UNCHARGED: [PaymentState; 3] = [PaymentState::Started, PaymentState::Declined, PaymentState::Cancelled];
+    pub const UNCHARGED: [PaymentState; 4] =
+        [PaymentState::Started, PaymentState::Declined, PaymentState::Cancelled, PaymentState::Rejected];
+    /// The gateway can still charge these payments. Stripe lets a buyer confirm a declined one again.
+    pub const CHARGEABLE: [PaymentState; 2] = [PaymentState::Started, PaymentState::Declined];
 
     /// Returns true once the buyer was charged, also if the money went back later.
     pub fn is_charged(self) -> bool {
@@ -228,17 +238,17 @@ pub mod payment {
         #[sea_orm(primary_key, auto_increment = false)]
         pub id: String,
         pub order_id: String,
-        /// The gateway's id of the payment.
+        /// The gateway's id of the payment. A rejected payment has none, and repeats `id` here.
         pub gateway_id: String,
-        /// How the buyer pays. It is empty for a charge that the shop has not started.
+        /// How the buyer pays. It is empty for a charge that had no row.
         pub method: String,
         /// What the buyer was charged, or is going to be.
         pub amount_minor: i64,
         pub currency: String,
         pub state: PaymentState,
-        /// Whether this charge has paid the order. All other charges are refunded.
+        /// Whether this charge has paid the order. All other charges are refunded, unless they are unmatched.
         pub pays_order: bool,
-        /// Why the payment was declined, or why its refund has failed.
+        /// Why the payment was rejected, declined or unmatched, or why its refund has failed.
         #[sea_orm(column_type = "Text")]
         pub failure: Option<String>,
         /// What the buyer has got back through the gateway.
@@ -272,6 +282,11 @@ pub mod payment {
                 created_ms: now_ms,
                 updated_ms: now_ms,
             }
+        }
+
+        pub fn rejected(order: &order::Model, method: String, reason: String, now_ms: i64) -> Model {
+            let payment = Model::started(order, String::new(), method, now_ms);
+            Model { gateway_id: payment.id.clone(), state: PaymentState::Rejected, failure: Some(reason), ..payment }
         }
     }
 

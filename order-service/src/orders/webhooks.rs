@@ -10,6 +10,9 @@ use shop_platform::signature::SignatureError;
 
 use super::routes::AppState;
 
+/// An event contains a whole object, whose metadata alone can have 27 KB. `docker/nginx/nginx.conf` has the same limit.
+pub(super) const MAX_WEBHOOK_BYTES: usize = 256 * 1024;
+
 /// The gateway's id of the payment that has changed. `None` if the webhook is about something else.
 #[derive(Debug)]
 pub(super) struct VerifiedWebhook(pub(super) Option<String>);

@@ -2,12 +2,11 @@
 //! packet's row decides who comes first, and the wallet's key gives each user one share of a packet.
 
 use sea_orm::sea_query::Expr;
-use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, IntoActiveModel,
-    QueryFilter,
-};
+use sea_orm::{ColumnTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, ExprTrait, QueryFilter};
 use shop_platform::database;
+use shop_platform::publisher::PublishError;
 use thiserror::Error;
+use txn_sdk::TxnProducer;
 
 use super::packets::{Column, Entity, Model, PacketState};
 use super::{shares, wallet};
@@ -23,25 +22,32 @@ pub enum OpenRedPacketError {
     #[error("this red packet has ended, because its order was refunded")]
     Refunded,
     #[error(transparent)]
+    Publish(#[from] PublishError),
+    #[error(transparent)]
     Database(#[from] DbErr),
 }
 
 /// Opens a share of the packet for the user. A user who has opened one before gets the same share again.
+///
+/// It publishes nothing. It uses the producer's transactions, because they report no share that a failover can lose.
 pub async fn open(
-    db: &DatabaseConnection,
+    txn: &TxnProducer<DatabaseConnection>,
     packet_id: &str,
     user_id: &str,
     now_ms: i64,
 ) -> Result<wallet::Model, OpenRedPacketError> {
-    let tx = database::begin(db).await?;
+    let tx = txn.begin().await.map_err(PublishError::from)?;
     match take(&tx, packet_id, user_id, now_ms).await {
         Ok(found) => {
-            tx.commit().await?;
+            tx.commit().await.map_err(PublishError::from)?;
             Ok(found)
         }
         Err(error) => {
-            tx.rollback().await?;
-            wallet::opened(db, user_id, packet_id).await?.ok_or(error)
+            tx.rollback().await;
+            let tx = txn.begin().await.map_err(PublishError::from)?;
+            let opened = wallet::opened(&tx, user_id, packet_id).await?.ok_or(error)?;
+            tx.rollback_and_confirm().await.map_err(PublishError::from)?;
+            Ok(opened)
         }
     }
 }
@@ -82,7 +88,8 @@ async fn take(
         currency: packet.currency,
         since_ms: now_ms,
     };
-    Ok(found.into_active_model().insert(tx).await?)
+    database::insert_all::<wallet::ActiveModel>(tx, vec![found.clone()]).await?;
+    Ok(found)
 }
 
 fn rejection(packet: &Model) -> OpenRedPacketError {

@@ -11,6 +11,7 @@ pub mod wallet;
 
 use std::time::Duration;
 
+use axum::Extension;
 use shop_platform::events::{self, OrderPaid, OrderRefund, tag};
 use shop_platform::service::{Service, ServiceContext, Transaction};
 use shop_platform::{database, http, refund_flags};
@@ -28,7 +29,7 @@ const LINGER: Duration = Duration::from_millis(30);
 /// Friends can open a packet during its `lifetime`.
 pub async fn open(context: ServiceContext, lifetime: Duration) -> anyhow::Result<Service> {
     let mut service = Service::open(&context, &schemas::RED_PACKETS).await?;
-    service.producer(GROUP, PUBLISHED_TOPICS).await?;
+    let txn = service.producer(GROUP, PUBLISHED_TOPICS).await?;
     let ServiceContext { db, clock, .. } = context.clone();
 
     let issuing = service
@@ -43,7 +44,7 @@ pub async fn open(context: ServiceContext, lifetime: Duration) -> anyhow::Result
         .on_batch(events::PACKET_DUE, async move |batch| Ok(packets::expire(&db, events::bodies(batch)).await?));
     service.add_task(expiring.run_until(service.shutdown()));
 
-    Ok(service.with_router(http::api_router(routes::ABOUT, routes::routes(), context)))
+    Ok(service.with_router(http::api_router(routes::ABOUT, routes::routes(), context).layer(Extension(txn))))
 }
 
 /// Issues a packet for each order that cost something, and sets its timer.

@@ -2,11 +2,13 @@
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{get, post};
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
+use sea_orm::DatabaseConnection;
 use shop_platform::http::{AdminUser, ApiInfo, LongPoll, Path, Problem, Reply, SessionUser};
 use shop_platform::service::ServiceContext;
+use txn_sdk::TxnProducer;
 
 use super::claims::{self, OpenRedPacketError};
 use super::packets;
@@ -51,8 +53,9 @@ async fn open(
     State(app): State<ServiceContext>,
     SessionUser(user): SessionUser,
     Path(id): Path<String>,
+    Extension(txn): Extension<TxnProducer<DatabaseConnection>>,
 ) -> Reply<wallet::Model> {
-    Ok(Json(claims::open(&app.db, &id, &user, app.clock.now_ms()).await?))
+    Ok(Json(claims::open(&txn, &id, &user, app.clock.now_ms()).await?))
 }
 
 async fn wallet(State(app): State<ServiceContext>, SessionUser(user): SessionUser) -> Reply<Wallet> {
@@ -63,6 +66,7 @@ impl From<OpenRedPacketError> for Problem {
     fn from(error: OpenRedPacketError) -> Problem {
         let (status, name) = match error {
             OpenRedPacketError::Database(error) => return error.into(),
+            OpenRedPacketError::Publish(error) => return error.into(),
             OpenRedPacketError::Unknown(_) => (StatusCode::NOT_FOUND, "no_packet"),
             OpenRedPacketError::Empty => (StatusCode::CONFLICT, "packet_empty"),
             OpenRedPacketError::Expired => (StatusCode::CONFLICT, "packet_expired"),

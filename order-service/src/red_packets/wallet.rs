@@ -59,7 +59,7 @@ pub struct Balance {
 }
 
 /// Returns the share of the packet that the user has opened.
-pub async fn opened(db: &DatabaseConnection, user_id: &str, packet_id: &str) -> Result<Option<Model>, DbErr> {
+pub async fn opened(db: &impl ConnectionTrait, user_id: &str, packet_id: &str) -> Result<Option<Model>, DbErr> {
     Entity::find_by_id((user_id.to_owned(), packet_id.to_owned(), WalletReason::Opened)).one(db).await
 }
 

@@ -1,10 +1,11 @@
 //! Parcels and texts reach their buyers once, whatever the carrier and the provider of texts do meanwhile.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mq_admin::Admin;
-use mq_client::{ClientOptions, Producer};
+use mq_client::{ClientOptions, Producer, property};
 use mq_test_support::eventually;
 use mq_testkit::cluster::Cluster;
 use order_service::logistics::shipments::{self, PackedItem, PackingList, Shipment, ShipmentState};
@@ -271,6 +272,59 @@ async fn item_that_causes_status_500_does_not_open_the_breaker() {
         carrier.take(vec![ParcelHandoverRequest { order_id: "bad".into() }]).await.unwrap_err();
     }
     assert!(!carrier.breaker().report().is_open);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rate_limit_of_one_recipient_delays_no_other_buyer() {
+    let rejections = Arc::new(AtomicU32::new(0));
+    let counter = rejections.clone();
+    let respond = async move |body: String| {
+        let batch: Value = serde_json::from_str(&body).unwrap();
+        let texts = batch["items"].as_array().unwrap();
+        if texts.iter().any(|text| text["recipient"] == "ann") {
+            counter.fetch_add(1, Ordering::Relaxed);
+            return (StatusCode::TOO_MANY_REQUESTS, String::new());
+        }
+        let receipts: Value = texts.iter().map(|text| json!({ "key": text["key"], "sent_ms": 1 })).collect();
+        (StatusCode::OK, receipts.to_string())
+    };
+    let (listener, url) = listen().await;
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
+    // The clock stands still, so a breaker that opens stays open.
+    let merchant = MerchantKey { secret: Secret::new("key"), clock: ManualClock::at_ms(0).clock() };
+    let cluster = crate::shop::cluster().await;
+    let empty = EmptyDatabase::new(DatabaseEngine::Sqlite).await;
+    let context = context(&empty, &cluster.name_servers()).await;
+    let db = context.db.clone();
+    let service = notifications::open(context, NotificationClient::new(url, merchant)).await.unwrap();
+    tokio::spawn(service.run(listen().await.0.into(), CancellationToken::new()));
+    let producer = Producer::builder(cluster.name_servers()).group("test-orders").build().await.unwrap();
+    let pay = async |user_id: String, order_id: String| {
+        let event = plain_event(tag::PAID, &order_id, &OrderPaid { user_id, ..paid(&order_id) });
+        producer.send(event.property(property::SHARDING_KEY, order_id)).await.unwrap();
+    };
+
+    for order_id in names("limited", 10) {
+        pay("ann".to_owned(), order_id).await;
+    }
+    let is_limited = async || rejections.load(Ordering::Relaxed) >= breaker::FAILURE_THRESHOLD;
+    eventually("the provider has rejected several calls in a row", is_limited).await;
+    for user_id in names("buyer", 20) {
+        pay(user_id.clone(), user_id).await;
+    }
+    eventually("each other buyer has both texts", async || sender::count(&db).await.unwrap() == 40).await;
+}
+
+#[tokio::test]
+async fn rate_limit_of_the_whole_account_opens_the_breaker() {
+    let (listener, url) = listen().await;
+    let partner = axum::Router::new().fallback(async || StatusCode::TOO_MANY_REQUESTS);
+    tokio::spawn(axum::serve(listener, partner).into_future());
+    let carrier = CarrierClient::new(url, MerchantKey { secret: Secret::new("key"), clock: Clock::system() });
+    for _ in 0..breaker::FAILURE_THRESHOLD {
+        carrier.recall("order").await.unwrap_err();
+    }
+    assert!(carrier.breaker().report().is_open);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -134,7 +134,7 @@ async fn late_charge_is_refunded_when_its_order_was_removed() {
     assert_eq!(status_and_name(remove("bob").await).await, (404, "unknown_order".into()));
     assert_eq!(remove("ann").await.status(), 204);
     assert_eq!(status_and_name(shop.get("ann", &path).await).await, (404, "unknown_order".into()));
-    // Stripe lets a buyer confirm a declined payment again, with the secret in the URL that led back to the shop.
+    // The shop does not rely on the gateway to keep a cancelled payment from being charged.
     let charged = "UPDATE payment_intents SET status = 'succeeded', received_minor = 1000, charged_ms = 1";
     shop.gateway_db.execute_unprepared(charged).await.unwrap();
     assert_eq!(shop.webhook(&charge).await, (200, "updated".into()));

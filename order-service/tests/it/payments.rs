@@ -4,14 +4,14 @@ use mq_admin::Admin;
 use mq_client::ClientOptions;
 use mq_test_support::{eventually, matching};
 use order_service::orders::reader::Order;
-use order_service::orders::tables::{OrderState, PaymentState};
-use sea_orm::ConnectionTrait;
+use order_service::orders::tables::{OrderState, PaymentState, payment};
+use sea_orm::{ConnectionTrait, EntityTrait};
 use serde_json::{Value, json};
 use shop_platform::clock::Clock;
 use shop_platform::database;
 use shop_platform::events::{self, OrderRefund, OrderTask, tag};
 use shop_platform::gateway::{GatewayClient, NewPayment};
-use shop_simulators::gateway::tables::intent::IntentStatus;
+use shop_simulators::gateway::tables::intent::{self, IntentStatus};
 use shop_simulators::gateway::{ALIPAY, CARD, DECLINED_CARD, GatewayFaultPlan, PROCESSING_ACCOUNT, SECURE_CARD};
 use tokio::task::JoinSet;
 use txn_sdk::PublishMode;
@@ -75,7 +75,7 @@ async fn buyer_approves_on_the_gateways_page_and_comes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn buyer_is_told_of_a_decline_and_can_try_again() {
-    use PaymentState::{Cancelled, Declined, Paid};
+    use PaymentState::{Cancelled, Declined, Paid, Rejected};
     let shop = TestShop::open().await;
     let first = shop.order_to_approve("ann").await;
     let id = &first.order_id;
@@ -94,7 +94,7 @@ async fn buyer_is_told_of_a_decline_and_can_try_again() {
     assert!(no_return_url.text().await.unwrap().contains("needs a return_url"));
     shop.plan_faults(GatewayFaultPlan::default()).await;
     shop.start_payment("ann", id).await;
-    shop.until_payments("ann", id, &[Declined, Cancelled, Declined, Declined, Paid]).await;
+    shop.until_payments("ann", id, &[Declined, Cancelled, Declined, Rejected, Declined, Paid]).await;
     assert_eq!(shop.payments("ann", id).await[0].failure.as_deref(), Some("The payment was declined."));
     assert_eq!((shop.state("ann", id).await, shop.gateway_balance().await), (OrderState::Paid, 1_000));
 }
@@ -107,6 +107,82 @@ async fn order_has_at_most_ten_payments() {
         let expected = if attempt <= 10 { "payment_declined" } else { "too_many_payments" };
         assert_eq!(status_and_name(shop.pay_by(DECLINED_CARD, "ann", &id).await).await.1, expected);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_cards_count_as_attempts() {
+    let shop = TestShop::open().await;
+    let id = shop.place("ann", "k").await.row.id;
+    let cards: Vec<_> = (0..60).map(|number| format!("pm_guess_{number}")).collect();
+    let mut names = Vec::new();
+    for response in futures_util::future::join_all(cards.iter().map(|card| shop.pay_by(card, "ann", &id))).await {
+        names.push(status_and_name(response).await.1);
+    }
+    // Only a request that has reached the gateway gets `payment_rejected`.
+    names.retain(|name| name != "too_many_payments");
+    assert_eq!(names, ["payment_rejected"; 10]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn coupon_leaves_the_gateways_minimum_to_pay() {
+    let shop = TestShop::open().await;
+    let coupon = "INSERT INTO coupons (id, user_id, amount_minor, currency, expires_ms, earned_by)
+        VALUES ('large', 'ann', 651, 'USD', 4000000000000, 'earlier')";
+    shop.orders_db.execute_unprepared(coupon).await.unwrap();
+    let order = shop.place_items("ann", "k", json!({ "items": [{ "product": "cup" }], "coupon": "large" })).await.row;
+    assert_eq!(shop.pay_by(CARD, "ann", &order.id).await.status(), 202);
+    assert_eq!((order.discount_minor, shop.gateway_balance().await), (650, 50));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn return_url_must_name_a_host_of_the_shop() {
+    let shop = TestShop::open().await;
+    let path = format!("orders/{}/pay", shop.place("ann", "k").await.row.id);
+    for (url, expected) in [
+        ("https://evil.example/", "invalid_return_url"),
+        ("https://127.0.0.1.evil.example/", "invalid_return_url"),
+        ("https://127.0.0.1@evil.example/", "invalid_return_url"),
+        ("https://evil.example\\@127.0.0.1/", "invalid_return_url"),
+        ("//evil.example/", "invalid_return_url"),
+        ("javascript://127.0.0.1/%0Aalert(1)", "invalid_return_url"),
+        ("http://127.0.0.1:8080/#/shop/orders/1", "-"),
+    ] {
+        let response = shop.post("ann", &path, &json!({ "method": ALIPAY, "return_url": url })).await;
+        assert_eq!(status_and_name(response).await.1, expected, "{url}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closing_an_order_cancels_its_declined_payments() {
+    let shop = TestShop::open().await;
+    let id = shop.place("ann", "k").await.row.id;
+    shop.pay_by(DECLINED_CARD, "ann", &id).await;
+    // Without a return_url, this payment stays unconfirmed at the gateway.
+    shop.post("ann", &format!("orders/{id}/pay"), &json!({ "method": ALIPAY })).await;
+    // The first timer cancels only one of them.
+    shop.plan_faults(GatewayFaultPlan { reject_cancellations: 1, ..no_webhooks() }).await;
+    shop.fire_close_timer(&id).await;
+    shop.until_state("ann", &id, OrderState::Closed).await;
+    let intents = intent::Entity::find().all(&shop.gateway_db).await.unwrap();
+    assert_eq!(Vec::from_iter(intents.into_iter().map(|intent| intent.status)), [IntentStatus::Canceled; 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn webhook_about_an_unreadable_payment_fails_only_if_the_payment_is_ours() {
+    let shop = TestShop::open().await;
+    let ours = shop.order_to_pay("ann").await;
+    let foreign = TestPayment { gateway_id: "pi_of_another_account".into(), ..ours.clone() };
+    shop.gateway_db.execute_unprepared("DELETE FROM payment_intents").await.unwrap();
+    assert_eq!(shop.webhook(&foreign).await, (200, "ignored".into()));
+    assert_eq!(shop.webhook(&ours).await, (502, "gateway_unavailable".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_webhook_pays_its_order() {
+    let shop = TestShop::open().await;
+    let charge = shop.order_to_pay("ann").await;
+    let body = event("payment_intent.succeeded", &charge.gateway_id) + &" ".repeat(100_000);
+    assert_eq!(shop.post_webhook(&sign(WEBHOOK_SECRET, 0, &body), body).await, (200, "paid".into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,6 +245,10 @@ async fn second_charge_is_refunded_and_its_order_stays_paid() {
     let staff = GatewayClient::new(gateway_options(&shop.gateway_url), Clock::system()).unwrap();
     let again = NewPayment { order_id: &first.order_id, amount_minor: 1_000, currency: "CNY", method: CARD };
     let gateway_id = staff.create(again, "again").await.unwrap();
+    // The shop has started this payment, too.
+    let order = shop.order("ann", &first.order_id).await.row;
+    let started = payment::Model::started(&order, gateway_id.clone(), CARD.into(), 0);
+    database::insert_all::<payment::ActiveModel>(&shop.orders_db, vec![started]).await.unwrap();
     staff.confirm(&gateway_id, None).await.unwrap();
     shop.until_payments("ann", &first.order_id, &[PaymentState::Paid, PaymentState::Refunded]).await;
     shop.webhook(&TestPayment { gateway_id, ..first.clone() }).await;
@@ -205,18 +285,37 @@ async fn charge_that_is_one_cent_short_is_refunded_and_its_order_ends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn payments_that_wait_for_sqlites_write_lock_leave_connections_for_reads() {
     let shop = std::sync::Arc::new(TestShop::open().await);
-    let order_id = shop.place("ann", "key").await.row.id;
+    let mut order_ids = Vec::new();
+    for number in 0..2 * shop.orders_db.get_sqlite_connection_pool().options().get_max_connections() {
+        order_ids.push(shop.place("ann", &number.to_string()).await.row.id);
+    }
     let write_lock = database::begin(&shop.orders_db).await.unwrap();
     let mut payments = JoinSet::new();
-    for _ in 0..2 * shop.orders_db.get_sqlite_connection_pool().options().get_max_connections() {
+    for order_id in order_ids {
         let (payer, id) = (shop.clone(), order_id.clone());
         payments.spawn(async move { payer.start_payment("ann", &id).await });
         assert_eq!(shop.state("ann", &order_id).await, OrderState::Created);
     }
     write_lock.rollback().await.unwrap();
-    let mut ids = payments.join_all().await;
-    ids.dedup();
-    assert_eq!(ids.len(), 1);
+    payments.join_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_continues_the_payment_that_another_instance_has_stored_meanwhile() {
+    let shop = TestShop::open().await;
+    let order = shop.place("ann", "key").await.row;
+    let gateway = GatewayClient::new(gateway_options(&shop.gateway_url), Clock::system()).unwrap();
+    let new = NewPayment { order_id: &order.id, amount_minor: 1_000, currency: "CNY", method: CARD };
+    let gateway_id = gateway.create(new, "other").await.unwrap();
+    let other = database::begin(&shop.orders_db).await.unwrap();
+    let stored = payment::Model::started(&order, gateway_id.clone(), CARD.into(), 0);
+    database::insert_all::<payment::ActiveModel>(&other, vec![stored]).await.unwrap();
+    let (started, ()) = tokio::join!(shop.start_payment("ann", &order.id), async {
+        let has_created = async || intent::Entity::find().all(&shop.gateway_db).await.unwrap().len() == 2;
+        eventually("the request has created a payment of its own", has_created).await;
+        other.commit().await.unwrap();
+    });
+    assert_eq!(started, gateway_id);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -440,4 +539,14 @@ async fn charge_that_was_refunded_before_its_webhook_pays_no_order() {
     shop.refund_at_the_gateway(&charge.gateway_id).await;
     assert_eq!(shop.webhook(&charge).await.0, 200);
     assert_eq!(shop.state("ann", &charge.order_id).await, OrderState::Created);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sale_below_the_gateways_minimum_is_rejected() {
+    let shop = TestShop::open().await;
+    let sale = json!({ "id": "s", "product": "book", "unit_price_minor": 499, "units": 1 });
+    assert_eq!(
+        crate::shop::status_and_name(shop.post("op", "sales", &sale).await).await,
+        (422, "invalid_amount".into())
+    );
 }

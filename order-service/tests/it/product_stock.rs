@@ -1,11 +1,13 @@
 //! The stock of ordinary products, over HTTP.
 
+use futures_util::future::join_all;
 use mq_test_support::eventually;
 use order_service::orders::stock::ProductStock;
 use order_service::orders::tables::OrderState;
 use reqwest::Method;
-use sea_orm::ConnectionTrait;
+use sea_orm::{ConnectionTrait, DbBackend, Statement};
 use serde_json::json;
+use shop_platform::database;
 use shop_platform::events::Purchase;
 use shop_platform::http::ADMIN_HEADER;
 use shop_platform::sales::SaleWithStats;
@@ -23,6 +25,13 @@ async fn try_set_total(shop: &ShopServices, product: &str, units: i64) -> String
 
 async fn set_total(shop: &ShopServices, product: &str, units: i64) {
     assert_eq!(try_set_total(shop, product, units).await, "-");
+}
+
+/// Returns the name of the rejection, or `-`.
+async fn try_order_books(shop: &ShopServices, user: &str, key: &str, quantity: i64) -> String {
+    let request = shop.request(Method::POST, user, "orders").header("idempotency-key", key);
+    let order = json!({ "items": [{ "product": "book", "quantity": quantity }] });
+    status_and_name(request.json(&order).send().await.unwrap()).await.1
 }
 
 /// Returns the units that are held, sold and left.
@@ -98,7 +107,7 @@ async fn shipped_unit_is_restocked_with_its_goods_and_not_with_its_refund() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sale_takes_its_units_from_the_product_and_returns_the_rest() {
     let shop = TestShop::open().await;
-    let sale = json!({ "id": "s", "product": "book", "unit_price_minor": 1, "units": 3 });
+    let sale = json!({ "id": "s", "product": "book", "unit_price_minor": 500, "units": 3 });
     set_total(&shop, "book", 0).await;
     set_total(&shop, "book", 1).await;
     shop.webhook(&shop.order_to_pay("ann").await).await;
@@ -158,4 +167,54 @@ async fn sale_takes_its_units_from_the_product_and_returns_the_rest() {
     }
     shop.orders_db.execute_unprepared("UPDATE sales SET ends_ms = 1").await.unwrap();
     eventually("a sale that ended long ago returns its units", async || stock(&shop, "book").await == [1, 1, 3]).await;
+}
+
+on_each_database!(concurrent_orders_of_one_buyer_hold_at_most_a_hundred_units);
+
+async fn concurrent_orders_of_one_buyer_hold_at_most_a_hundred_units(engine: DatabaseEngine) {
+    let shop = TestShop::on(engine).await;
+    set_total(&shop, "book", 1_000).await;
+    let keys: Vec<_> = (0..10).map(|number| format!("key-{number}")).collect();
+    let mut rejections = join_all(keys.iter().map(|key| try_order_books(&shop, "ann", key, 50))).await;
+    rejections.retain(|name| name != "-");
+    assert_eq!(rejections, ["too_many_unpaid"; 8], "{engine:?}");
+    assert_eq!(try_order_books(&shop, "bob", "key", 100).await, "-", "{engine:?}");
+    assert_eq!(stock(&shop, "book").await, [200, 0, 800], "{engine:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_unpaid_orders_count_towards_the_buyers_limit() {
+    let shop = TestShop::open().await;
+    let paid = shop.order_to_pay("ann").await;
+    let cancelled = shop.place("ann", "cancelled").await.row.id;
+    shop.webhook(&paid).await;
+    assert_eq!(try_order_books(&shop, "ann", "key", 100).await, "too_many_unpaid");
+    shop.act("ann", &format!("orders/{cancelled}/cancel")).await;
+    assert_eq!(try_order_books(&shop, "ann", "key", 100).await, "-");
+}
+
+on_each_database!(requests_that_wait_for_one_key_survive_its_rollback:
+    #[ignore = "needs MariaDB"] mariadb(MariaDb),
+    #[ignore = "needs MySQL"] mysql(MySql)
+);
+
+async fn requests_that_wait_for_one_key_survive_its_rollback(engine: DatabaseEngine) {
+    let shop = TestShop::on(engine).await;
+    set_total(&shop, "book", 0).await;
+    // This transaction plays the first request, which inserts the key and then finds the product sold out.
+    let first = database::begin(&shop.orders_db).await.unwrap();
+    let insert_key = "INSERT INTO idempotency_keys VALUES ('ann', 'key', '', '', 4000000000000)";
+    first.execute_unprepared(insert_key).await.unwrap();
+    let repeats = join_all((0..2).map(|_| try_order_books(&shop, "ann", "key", 1)));
+    let (rejections, ()) = tokio::join!(repeats, async {
+        let sql = "SELECT 1 FROM information_schema.processlist
+            WHERE db = DATABASE() AND info LIKE 'INSERT INTO %idempotency_keys%'";
+        let inserts = Statement::from_string(DbBackend::MySql, sql);
+        eventually("both repeats wait", async || {
+            shop.orders_db.query_all_raw(inserts.clone()).await.unwrap().len() == 2
+        })
+        .await;
+        first.rollback().await.unwrap();
+    });
+    assert_eq!(rejections, ["sold_out"; 2], "{engine:?}");
 }

@@ -27,7 +27,7 @@ async fn each_order_of_the_time_span_gets_the_message_of_its_state_again() {
     let txn = TxnProducer::connect(&restored.name_servers(), &shop.orders_db, GROUP, PUBLISHED_TOPICS.to_vec())
         .await
         .unwrap();
-    let mut republisher = Republisher { db: shop.orders_db.clone(), txn, since_ms: 0 };
+    let mut republisher = Republisher { txn, since_ms: 0 };
     let close_after = Duration::from_secs(1);
     assert!(republisher.orders(close_after).await.unwrap_err().to_string().contains("the inboxes forget"));
     republisher.since_ms = unpaid.created_ms - 3_600_000;

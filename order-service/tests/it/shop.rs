@@ -130,11 +130,22 @@ impl ShopServices {
         mode: PublishMode,
         other_gateway: Option<&str>,
     ) -> ShopServices {
+        let databases =
+            [EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await];
+        Box::pin(ShopServices::open_on(databases, name_servers, close_after, mode, other_gateway)).await
+    }
+
+    /// The databases are those of the gateway, the orders and the red packets.
+    pub(crate) async fn open_on(
+        databases: [EmptyDatabase; 3],
+        name_servers: &str,
+        close_after: Duration,
+        mode: PublishMode,
+        other_gateway: Option<&str>,
+    ) -> ShopServices {
         let shutdown = CancellationToken::new();
         let clock = Clock::system();
         let access = access();
-        let databases =
-            [EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await, EmptyDatabase::new(engine).await];
 
         let (gateway_listener, gateway_url) = listen().await;
         let (listener, orders_url) = listen().await;
@@ -154,6 +165,7 @@ impl ShopServices {
         let options = OrderServiceOptions {
             gateway: gateway_options(other_gateway.unwrap_or(&gateway_url)),
             preset_users: vec!["ann:in the open".parse().unwrap()],
+            return_hosts: vec!["127.0.0.1".into()],
             close_after,
         };
         let mut counted = context(&databases[1], name_servers).await;

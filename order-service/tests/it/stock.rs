@@ -2,7 +2,7 @@
 
 use order_service::orders::catalogue::{Catalogue, NewProduct};
 use order_service::orders::purchases;
-use order_service::orders::sales::{SaleError, SaleStore};
+use order_service::orders::sales::{SaleError, SaleStore, plan_gate};
 use sea_orm::DatabaseConnection;
 use shop_platform::clock::Clock;
 use shop_platform::database;
@@ -50,7 +50,7 @@ async fn race_for_the_last_units(engine: DatabaseEngine) {
     let database = TestDatabase::on(engine).await;
     let sales = SaleStore::new(database.db.clone(), Clock::system());
     sales.create(&sale(7, 1)).await.unwrap();
-    let epoch = sales.plan_gate("s1", GateStockSnapshotRequest { epoch: 0 }).await.unwrap().sale.epoch;
+    let epoch = plan_gate(&database.db, "s1", GateStockSnapshotRequest { epoch: 0 }).await.unwrap().sale.epoch;
     let mut buyers = JoinSet::new();
     for buyer in 0..100 {
         let db = database.db.clone();
@@ -68,9 +68,12 @@ async fn invalid_purchases_are_rejected_with_the_reason() {
     let database = TestDatabase::new().await;
     let sales = SaleStore::new(database.db.clone(), Clock::system());
     sales.create(&sale(4, 2)).await.unwrap();
-    sales.plan_gate("s1", GateStockSnapshotRequest { epoch: 0 }).await.unwrap();
-    assert!(matches!(sales.plan_gate("s1", GateStockSnapshotRequest { epoch: 0 }).await, Err(SaleError::NewerGate(_))));
-    let epoch = sales.plan_gate("s1", GateStockSnapshotRequest { epoch: 1 }).await.unwrap().sale.epoch;
+    plan_gate(&database.db, "s1", GateStockSnapshotRequest { epoch: 0 }).await.unwrap();
+    assert!(matches!(
+        plan_gate(&database.db, "s1", GateStockSnapshotRequest { epoch: 0 }).await,
+        Err(SaleError::NewerGate(_))
+    ));
+    let epoch = plan_gate(&database.db, "s1", GateStockSnapshotRequest { epoch: 1 }).await.unwrap().sale.epoch;
     let elsewhere = Purchase { sale_id: "s2".into(), ..purchase("z", 1, epoch) };
     let cases = [
         (elsewhere, Some("unknown_sale")),
@@ -99,7 +102,10 @@ async fn a_sale_is_created_once_with_its_terms() {
     let created = sales.create(&sale(10, 1)).await.unwrap();
     assert_eq!(sales.create(&sale(10, 1)).await.unwrap(), created);
     assert!(matches!(sales.create(&sale(11, 1)).await, Err(SaleError::Exists(_))));
-    assert!(matches!(sales.plan_gate("s9", GateStockSnapshotRequest { epoch: 0 }).await, Err(SaleError::Unknown(_))));
+    assert!(matches!(
+        plan_gate(&database.db, "s9", GateStockSnapshotRequest { epoch: 0 }).await,
+        Err(SaleError::Unknown(_))
+    ));
     for broken in [
         sale(0, 1),
         sale(-1, 1),

@@ -94,6 +94,11 @@ impl EmptyDatabase {
         EmptyDatabase { url: server.url(Some(&name)), _dir: None }
     }
 
+    /// Wraps a database on a server that the test has started.
+    pub(crate) fn at(url: String) -> EmptyDatabase {
+        EmptyDatabase { url, _dir: None }
+    }
+
     pub(crate) async fn connect(&self) -> DatabaseConnection {
         database::connect(&self.url).await.unwrap()
     }

@@ -6,7 +6,7 @@ use reqwest::{Client, RequestBuilder, Url};
 use serde::de::DeserializeOwned;
 use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
 use shop_platform::sales::{
-    GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleWithStats,
+    GateStockSnapshot, GateStockSnapshotRequest, NewSale, PurchaseOutcome, PurchaseQuery, SaleListQuery, SaleWithStats,
     StockReleaseRequest, StockTopUpRequest, sale,
 };
 use shop_platform::signature::Secret;
@@ -43,8 +43,13 @@ impl OrderClient {
     }
 
     /// Returns the sales that are not over, or ended within the last day.
-    pub async fn recent_sales(&self) -> Result<Vec<sale::Model>, OrderClientError> {
-        self.send(self.http.get(self.path(&["sales"]))).await
+    pub async fn recent_sales(
+        &self,
+        SaleListQuery { confirmed }: SaleListQuery,
+    ) -> Result<Vec<sale::Model>, OrderClientError> {
+        let mut url = self.path(&["sales"]);
+        url.query_pairs_mut().append_pair("confirmed", &confirmed.to_string());
+        self.send(self.http.get(url)).await
     }
 
     pub async fn counted(&self, sale_id: &str) -> Result<SaleWithStats, OrderClientError> {

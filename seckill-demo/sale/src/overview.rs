@@ -10,7 +10,7 @@ use moka::future::Cache;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use shop_platform::clock::Clock;
-use shop_platform::sales::{SaleStage, SaleStats, SaleWithStats, sale};
+use shop_platform::sales::{SaleListQuery, SaleStage, SaleStats, SaleWithStats, sale};
 
 use crate::gate::{GateStatus, RedisStockGate};
 use crate::order_client::{OrderClient, OrderClientError};
@@ -81,7 +81,7 @@ impl OverviewCache {
     }
 
     async fn newest(&self) -> Result<Vec<String>, OrderClientError> {
-        let mut sales = self.order_client.recent_sales().await?;
+        let mut sales = self.order_client.recent_sales(SaleListQuery { confirmed: false }).await?;
         let now_ms = self.clock.now_ms();
         sales.sort_by_key(|sale| (SaleStage::at(sale, now_ms).is_over(), Reverse(sale.created_ms)));
         Ok(sales.into_iter().take(MAX_LISTED_SALES).map(|sale| sale.id).collect())

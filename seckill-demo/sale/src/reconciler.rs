@@ -11,7 +11,9 @@ use futures_util::future::join_all;
 use mq_client::{Client, ClientError, MessageQueue, QueueOffset};
 use shop_platform::clock::Clock;
 use shop_platform::events;
-use shop_platform::sales::{GateStockSnapshotRequest, PURCHASES_GROUP, SaleStage, StockReleaseRequest, sale};
+use shop_platform::sales::{
+    GateStockSnapshotRequest, PURCHASES_GROUP, SaleListQuery, SaleStage, StockReleaseRequest, sale,
+};
 use thiserror::Error;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -157,7 +159,7 @@ impl GateReconciler {
 
     async fn refresh_sales(&self, sales: &Mutex<Vec<sale::Model>>) {
         loop {
-            match self.order_client.recent_sales().await {
+            match self.order_client.recent_sales(SaleListQuery { confirmed: true }).await {
                 Ok(recent) => *lock(sales) = recent,
                 Err(error) => tracing::debug!(%error, "cannot refresh the list of sales; using the cached one"),
             }

@@ -31,6 +31,24 @@ const PAGE_SIZE: &str = "100";
 /// Stripe counts these currencies in other units than ISO 4217 does, so an amount would be off by a factor of 100.
 const UNSUPPORTED_CURRENCIES: [&str; 3] = ["ISK", "MGA", "UGX"];
 
+/// Returns [the smallest amount that Stripe charges](https://docs.stripe.com/currencies#minimum-and-maximum-charge-amounts).
+pub fn minimum_charge_minor(currency: &str) -> i64 {
+    match currency {
+        "GBP" => 30,
+        "AED" | "MYR" | "PLN" | "RON" => 200,
+        "DKK" => 250,
+        "NOK" | "SEK" => 300,
+        "HKD" => 400,
+        // Stripe converts CNY to the account's currency. This amount is above 0.50 USD, 0.50 EUR and 4.00 HKD.
+        "CNY" => 500,
+        "MXN" | "THB" => 1_000,
+        "CZK" => 1_500,
+        "HUF" => 17_500,
+        // This is right for USD, EUR, JPY and several others. Add your currency if it needs more.
+        _ => 50,
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct GatewayClient {
     options: GatewayOptions,

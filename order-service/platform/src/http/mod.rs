@@ -42,7 +42,7 @@ pub use sse::EventStream;
 pub use target::{Path, Query};
 pub use wait::{LongPoll, ShutdownSignal};
 
-/// Larger than any request of the shop.
+/// Larger than any request of a user. A route may set its own limit.
 const MAX_BODY_BYTES: usize = 16 * 1024;
 /// The limit of connections. Further ones wait in the listener's backlog.
 const MAX_CONNECTIONS: usize = 10_000;

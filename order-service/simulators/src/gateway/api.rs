@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use shop_platform::access::is_valid_id;
+use shop_platform::gateway::minimum_charge_minor;
 use shop_platform::http::{Path, RawBody};
 use shop_platform::signature::constant_time_eq;
 use shop_platform::{database, money};
@@ -191,7 +192,13 @@ struct CreateForm {
 async fn create(State(app): State<AppState>, request: ApiRequest<CreateForm>) -> ApiResult {
     let CreateForm { amount, currency, payment_method, wallet, order_id } = &request.form;
     money::check_range("amount", *amount, money::MAX_AMOUNT_MINOR).map_err(ApiResponse::invalid)?;
-    money::currency(&currency.to_ascii_uppercase()).map_err(ApiResponse::invalid)?;
+    let iso_code = currency.to_ascii_uppercase();
+    money::currency(&iso_code).map_err(ApiResponse::invalid)?;
+    let minimum_minor = minimum_charge_minor(&iso_code);
+    if *amount < minimum_minor {
+        let minimum = money::display(minimum_minor, &iso_code);
+        return Err(ApiResponse::invalid(format!("The amount must be at least {minimum}.")));
+    }
     if !order_id.is_empty() && !is_valid_id(order_id) {
         return Err(ApiResponse::invalid("metadata[order_id] must have at most 64 printable ASCII characters."));
     }

@@ -102,10 +102,12 @@ async fn invalid_request_is_rejected_with_its_reason() {
     let id = client.create(PAYMENT, "a").await.unwrap();
     let unconfirmed = client.refund(&id, 1, "b").await;
     client.confirm(&id, None).await.unwrap();
+    let too_small = NewPayment { amount_minor: 49, currency: "USD", ..PAYMENT };
     let cases = [
         (unconfirmed, "requires_confirmation"),
         (client.create(NewPayment { amount_minor: 501, ..PAYMENT }, "a").await.map(drop), "other parameters"),
         (client.create(NewPayment { amount_minor: 0, ..PAYMENT }, "c").await.map(drop), "above zero"),
+        (client.create(too_small, "i").await.map(drop), "at least 0.50 USD"),
         (client.create(NewPayment { method: "cash", ..PAYMENT }, "d").await.map(drop), "payment methods"),
         (client.create(NewPayment { currency: "ISK", ..PAYMENT }, "e").await.map(drop), "cannot charge ISK"),
         (client.refund(&id, 501, "f").await, "not refunded yet, 500"),

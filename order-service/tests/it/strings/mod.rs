@@ -139,7 +139,7 @@ async fn start_others(
 /// Makes an order, a charge, a packet and a sale, which an injected condition would find.
 async fn add_rows(shop: &TestShop) {
     assert_eq!(shop.webhook(&shop.order_to_pay("ann").await).await, (200, "paid".into()));
-    let sale = json!({ "id": "sale", "product": "book", "unit_price_minor": 1, "units": 1 });
+    let sale = json!({ "id": "sale", "product": "book", "unit_price_minor": 500, "units": 1 });
     shop.post("ann", "sales", &sale).await.error_for_status().unwrap();
     eventually("the packet exists", async || shop.packets().await == 1).await;
 }

@@ -20,7 +20,7 @@ def create(key=None, **terms):
 paid = create("first", payment_method="pm_card_visa")
 check.assertIsInstance(paid, stripe.PaymentIntent)
 check.assertEqual(create("first", payment_method="pm_card_visa").id, paid.id)
-check.assertRaises(stripe.IdempotencyError, create, "first", payment_method="pm_card_visa", amount=1)
+check.assertRaises(stripe.IdempotencyError, create, "first", payment_method="pm_card_visa", amount=8801)
 check.assertEqual(api.payment_intents.confirm(paid.id).status, "succeeded")
 check.assertRaises(stripe.InvalidRequestError, api.payment_intents.cancel, paid.id)
 

@@ -108,6 +108,7 @@ impl TestSaleShop {
                 webhook_secret: Secret::new("unused"),
             },
             preset_users: Vec::new(),
+            return_hosts: Vec::new(),
             close_after,
         };
         let orders_db = context.db.clone();

@@ -11,6 +11,10 @@ export const PROBLEMS: Record<string, Text> = {
     "The gateway did not confirm the request. Trying again never charges twice.",
     "网关未确认请求。重试不会重复扣款。",
   ],
+  invalid_return_url: [
+    "The shop takes no payments under this address. Open it at localhost, or set `RETURN_HOSTS`.",
+    "商城不接受来自此地址的支付。请通过 localhost 访问，或设置 `RETURN_HOSTS`。",
+  ],
   limited: ["Each user buys once in a sale. Choose another user.", "每人限购一次，请切换用户。"],
   no_crash_points: [
     "This build has no crash points. Start the shop with `make demo`.",
@@ -33,6 +37,10 @@ export const PROBLEMS: Record<string, Text> = {
   ],
   sold_out: ["Sold out. Unpaid units may come back.", "已售罄。未支付的库存可能会回补。"],
   too_many_payments: ["Too many payments have failed. Place a new order.", "支付失败次数过多，请重新下单。"],
+  too_many_unpaid: [
+    "Your unpaid orders would hold too many units of this product. Pay or cancel one first.",
+    "你的待支付订单占用这件商品的数量将超过上限，请先支付或取消订单。",
+  ],
   unavailable: ["A service does not respond right now.", "有服务暂时没有响应。"],
   unknown_order: ["This user has no such order.", "当前用户没有这笔订单。"],
   unknown_order_number: ["No order has this number.", "没有这个订单号。"],

@@ -145,7 +145,12 @@ impl ExplanationBuilder<'_> {
         fix: impl Into<SuggestedFix>,
     ) {
         let SuggestedFix { text: fix, remedy } = fix.into();
-        self.missing.push(MissingStep { stage, message: message.to_owned(), why: why.into(), due, fix, remedy });
+        let message = message.to_owned();
+        self.missing.push(MissingStep { stage, message, why: why.into(), error: None, due, fix, remedy });
+    }
+
+    fn last_missing(&mut self) -> &mut MissingStep {
+        self.missing.last_mut().expect("the caller has just added a missing step")
     }
 
     /// Shows each cause once, however many messages it led to.

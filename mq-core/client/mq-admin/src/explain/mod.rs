@@ -106,6 +106,9 @@ pub struct MissingStep {
     /// The message's unique key; empty where there is no message.
     pub message: String,
     pub why: String,
+    /// The last error of the consumer's handler, if its client reports it. `why` includes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
     /// When it is retried automatically, if that is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(with = "Option<i64>"))]

@@ -220,6 +220,7 @@ mod tests {
             stage: Stage::Delivery,
             message: message.into(),
             why: why.into(),
+            error: None,
             due: None,
             fix: fix.into(),
             remedy: None,

@@ -32,6 +32,8 @@ fn invariants_hold_while_a_group_is_replaced() {
     }
     // The launcher creates the topics, which a normal user may not do.
     command.envs(cluster.security().unwrap().user_environment(TestSecurity::ADMIN));
+    // The drain needs a moment without open half messages, and each crash leaves some open until this deadline.
+    command.env("TRANSACTION_DEADLINE_MS", "5000");
     let mut soak = command.env("RUST_LOG", "warn").stdin(Stdio::piped()).spawn().unwrap();
 
     let replaced = replace_first_group(&mut cluster);

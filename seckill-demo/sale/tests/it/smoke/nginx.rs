@@ -170,3 +170,14 @@ async fn queue_position_is_streamed_until_purchase_is_decided() {
     assert!(seen.iter().all(|event| event["state"] == "queued"), "{seen:?}");
     proxy.nginx.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis and nginx"]
+async fn nginx_forwards_a_large_webhook() {
+    let shop = TestSaleShop::open(CLOSE_LATE).await;
+    let proxy = NginxProxy::open(&shop).await;
+    let webhook = shop.http.post(format!("{}/gateway/webhook", proxy.url)).body(" ".repeat(100_000));
+    // No order service is behind this nginx, so a forwarded request gets 503.
+    assert_eq!(webhook.send().await.unwrap().status(), 503);
+    proxy.nginx.stop().await.unwrap();
+}

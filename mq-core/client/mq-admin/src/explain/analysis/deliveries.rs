@@ -82,7 +82,8 @@ impl ExplanationBuilder<'_> {
                 RetryState::Ready if retry.number < 2 => (format!("an operator has sent it to {group} again"), None),
                 RetryState::Ready => (format!("{group} failed it; try {} is on its way", retry.number), None),
             };
-            let fix = format!("read the consumer's log, or {}", group_command("status", group));
+            let start = if facts.consumers == 0 { "start a consumer; " } else { "" };
+            let fix = format!("{start}read the consumer's log, or {}", group_command("status", group));
             return self.undelivered(message, facts, due, why, fix);
         }
         if let Some(filter) = &facts.excluded_by {
@@ -99,7 +100,10 @@ impl ExplanationBuilder<'_> {
             let left = comes_again.map(|until| format_duration(until.since(self.now)));
             let until = left.map_or_else(|| "soon".to_owned(), |left| format!("in {left}"));
             let why = format!("{group} popped it and has not acknowledged it; unless it does, it comes again {until}");
-            let fix = "read the consumer's log: its handler is still running, or has failed".to_owned();
+            let fix = match facts.error {
+                Some(_) => "remove the cause of the handler's error",
+                None => "read the consumer's log: its handler is still running, or has failed",
+            };
             return self.undelivered(message, facts, comes_again, why, fix);
         }
         match facts.committed {
@@ -255,6 +259,7 @@ impl ExplanationBuilder<'_> {
         };
         let error = facts.error.as_ref().map(|error| format!("; handler error: {error}")).unwrap_or_default();
         self.add_missing_until(due, &message.id, Stage::Delivery, why + &error + &meanwhile, fix);
+        self.last_missing().error = facts.error.clone();
     }
 
     /// Adds the step for a handled message. Its time comes from the trace, because the committed position has none.

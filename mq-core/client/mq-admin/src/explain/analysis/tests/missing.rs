@@ -564,3 +564,10 @@ fn commands_name_the_broker_of_a_half_message_if_there_are_several() {
     parked(&mut facts);
     assert!(analyze(&facts).missing[0].fix.contains("txn resume p2 --broker a"));
 }
+
+#[test]
+fn missing_step_has_the_handlers_error_in_a_field_of_its_own() {
+    let mut facts = consumed_transaction();
+    retried(&mut facts, IN_12_S).error = Some("no gift left".into());
+    assert_eq!(analyze(&facts).missing[0].error.as_deref(), Some("no gift left"));
+}
