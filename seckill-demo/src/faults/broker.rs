@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::Observation;
 use super::context::FaultContext;
 use crate::stack::api_client::by_card;
 use crate::stack::group::REPLICAS;
@@ -25,7 +26,7 @@ const ORDERS: usize = 3;
 type RejectionCounts = Arc<Mutex<BTreeMap<String, u32>>>;
 
 /// Kills every process of the first broker, so that no replica can take over.
-pub(super) async fn restarted(ctx: &FaultContext) -> Result<String> {
+pub(super) async fn restarted(ctx: &FaultContext) -> Result<Observation> {
     let parts: &[&'static str] = if ctx.group.is_some() { &REPLICAS } else { &["broker"] };
     let buyers = BackgroundBuyers::start(&ctx.shop).await?;
     ctx.control.while_stopped(parts, ready(Ok(()))).await?;
@@ -33,7 +34,7 @@ pub(super) async fn restarted(ctx: &FaultContext) -> Result<String> {
 }
 
 /// The killed master stays down until all orders have their effects, so that only another replica can have served them.
-pub(super) async fn master_killed(ctx: &FaultContext) -> Result<String> {
+pub(super) async fn master_killed(ctx: &FaultContext) -> Result<Observation> {
     let group = ctx.group.as_ref().context("the shop has no replica group")?;
     let buyers = BackgroundBuyers::start(&ctx.shop).await?;
     let killed = group.master().await?.name;
@@ -42,11 +43,18 @@ pub(super) async fn master_killed(ctx: &FaultContext) -> Result<String> {
         let successor = group.successor_of(killed).await?.name;
         let seconds = started.elapsed().as_secs_f64();
         let bought = buyers.finish(ctx).await?;
-        Ok(format!("{successor} took over from {killed} after {seconds:.1} s; {bought}"))
+        Ok((successor, seconds, bought))
     };
-    let observed = ctx.control.while_stopped(&[killed], failing_over).await?;
+    let (successor, seconds, bought) = ctx.control.while_stopped(&[killed], failing_over).await?;
     group.all_in_sync().await?;
-    Ok(format!("{observed}; {killed} was started again and is in sync"))
+    let Observation { english, chinese, order_id } = bought;
+    Ok(Observation {
+        english: format!(
+            "{successor} took over from {killed} after {seconds:.1} s; {english}; {killed} was started again and is in sync"
+        ),
+        chinese: format!("{successor} 在 {seconds:.1} 秒后接替了 {killed}；{chinese}；{killed} 已重启并完成同步"),
+        order_id,
+    })
 }
 
 /// Buyers who place and pay orders in the background.
@@ -82,24 +90,30 @@ impl BackgroundBuyers {
     }
 
     /// Waits until all orders are paid, and checks that each effect happened once. Returns what the buyers saw.
-    async fn finish(mut self, ctx: &FaultContext) -> Result<String> {
-        let mut orders = vec![self.first_order];
+    async fn finish(mut self, ctx: &FaultContext) -> Result<Observation> {
+        let mut orders = vec![self.first_order.clone()];
         while let Some(order) = self.paid.recv().await {
             orders.push(order);
         }
         self.tasks.join_all().await.into_iter().collect::<Result<()>>()?;
         ctx.check_each_effect_once(&orders).await?;
-        let rejected = describe(&self.rejections.lock().unwrap_or_else(PoisonError::into_inner));
-        Ok(format!("{rejected}; all {} orders are paid, and each has one red packet", orders.len()))
+        let (english, chinese) = describe(&self.rejections.lock().unwrap_or_else(PoisonError::into_inner));
+        Ok(Observation {
+            english: format!("{english}; all {} orders are paid, and each has one red packet", orders.len()),
+            chinese: format!("{chinese}；{} 笔订单全部支付成功，每笔恰好有一个红包", orders.len()),
+            order_id: self.first_order,
+        })
     }
 }
 
-fn describe(rejections: &BTreeMap<String, u32>) -> String {
+/// Returns the English and the Chinese text.
+fn describe(rejections: &BTreeMap<String, u32>) -> (String, String) {
     if rejections.is_empty() {
-        return "no request was rejected".to_owned();
+        return ("no request was rejected".to_owned(), "没有请求被拒绝".to_owned());
     }
-    let rejections: Vec<_> = rejections.iter().map(|(name, times)| format!("{times} requests got {name}")).collect();
-    rejections.join(", ")
+    let english: Vec<_> = rejections.iter().map(|(name, times)| format!("{times} requests got {name}")).collect();
+    let chinese: Vec<_> = rejections.iter().map(|(name, times)| format!("{times} 个请求收到 {name}")).collect();
+    (english.join(", "), chinese.join("，"))
 }
 
 /// Places and pays an order. A rejected request is sent again.

@@ -8,10 +8,11 @@ use mq_client::UnixMillis;
 use order_service::red_packets;
 use shop_platform::events::ORDER_EVENTS;
 
+use super::Observation;
 use super::context::FaultContext;
 use crate::stack::shop::{number, until};
 
-pub(super) async fn paused(ctx: &FaultContext) -> Result<String> {
+pub(super) async fn paused(ctx: &FaultContext) -> Result<Observation> {
     let shop = &ctx.shop;
     let max = shop.user("max");
     let buying = async {
@@ -28,19 +29,22 @@ pub(super) async fn paused(ctx: &FaultContext) -> Result<String> {
         Ok((order, took))
     };
     let (order, took) = ctx.control.while_paused("red-packets", buying).await?;
-    ctx.check_each_effect_once(&[order]).await?;
+    ctx.check_each_effect_once(std::slice::from_ref(&order)).await?;
     let ms = took.as_millis();
-    Ok(format!("its message waited; everything else was done after {ms} ms; each effect happened once"))
+    Ok(Observation {
+        english: format!("its message waited; everything else was done after {ms} ms; each effect happened once"),
+        chinese: format!("它的消息排队等待；其他操作在 {ms} 毫秒后全部完成；每个操作只生效一次"),
+        order_id: order,
+    })
 }
 
 /// Sets the offsets of all groups back to the payment, so that the broker delivers its messages again.
-pub(super) async fn delivered_twice(ctx: &FaultContext) -> Result<String> {
+pub(super) async fn delivered_twice(ctx: &FaultContext) -> Result<Observation> {
     let (shop, admin) = (&ctx.shop, &ctx.admin);
     let noa = shop.user("noa");
     let (order, _) = shop.buy_now(&noa, "tea").await?;
-    let orders = [order];
-    ctx.check_each_effect_once(&orders).await?;
-    let paid = noa.get(shop.at.orders, &format!("/orders/{}", orders[0])).await?;
+    ctx.check_each_effect_once(std::slice::from_ref(&order)).await?;
+    let paid = noa.get(shop.at.orders, &format!("/orders/{order}")).await?;
     // The half message, and so the visible one, may be stored a little before the order's time.
     let since = OffsetResetTarget::Time(UnixMillis(number(&paid, "created_ms")?));
     let groups = ctx.consumer_groups().await?;
@@ -49,6 +53,11 @@ pub(super) async fn delivered_twice(ctx: &FaultContext) -> Result<String> {
         ensure!(plan.iter().any(|queue| queue.redelivered() > 0), "the reset would redeliver nothing to {group}");
         admin.reset(group, ORDER_EVENTS, since).await?;
     }
-    ctx.check_each_effect_once(&orders).await?;
-    Ok(format!("{} groups got the payment again; the order still has {}", groups.len(), ctx.effects(&orders[0]).await?))
+    ctx.check_each_effect_once(std::slice::from_ref(&order)).await?;
+    let effects = ctx.effects(&order).await?;
+    Ok(Observation {
+        english: format!("{} groups got the payment again; the order still has {effects}", groups.len()),
+        chinese: format!("{} 个消费组再次收到支付消息；订单仍然是{}", groups.len(), effects.in_chinese()),
+        order_id: order,
+    })
 }

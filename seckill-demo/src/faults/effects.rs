@@ -66,6 +66,11 @@ impl PaymentEffects {
         let one_percent = self.price_minor / 100;
         self.charged_minor == self.price_minor && self.packet_minor == one_percent && self.points == one_percent
     }
+
+    pub(super) fn in_chinese(self) -> String {
+        let Self { charged_minor, packet_minor, points, .. } = self;
+        format!("扣款 {charged_minor} 分、红包 {packet_minor} 分、{points} 个积分")
+    }
 }
 
 impl fmt::Display for PaymentEffects {

@@ -126,10 +126,22 @@ pub struct FaultSwitchStatus {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FaultOutcome {
     pub expected: String,
+    /// What the shop did, or the error that ended the run.
     pub observed: String,
+    /// `observed` in Chinese. `null` after an error.
+    pub observed_zh: Option<String>,
+    /// An order that the fault has hit. `null` after an error.
+    pub order_id: Option<String>,
     /// Whether the shop did what was expected.
     pub holds: bool,
     pub took_ms: u64,
+}
+
+/// What a switch saw when the shop did what was expected.
+struct Observation {
+    english: String,
+    chinese: String,
+    order_id: String,
 }
 
 /// Why a fault was not switched on.
@@ -233,7 +245,7 @@ impl FaultInjector {
 }
 
 /// Returns what was seen if it is as expected, and otherwise an error that says what is wrong.
-async fn inject(ctx: &FaultContext, fault: Fault) -> Result<String> {
+async fn inject(ctx: &FaultContext, fault: Fault) -> Result<Observation> {
     ctx.restore().await?;
     match fault {
         Fault::KillOrderService => orders::killed_before_end(ctx).await,
@@ -247,11 +259,14 @@ async fn inject(ctx: &FaultContext, fault: Fault) -> Result<String> {
     }
 }
 
-fn outcome(fault: Fault, observed: Result<String>, started: Instant) -> FaultOutcome {
+fn outcome(fault: Fault, observed: Result<Observation>, started: Instant) -> FaultOutcome {
     let holds = observed.is_ok();
-    let observed = observed.unwrap_or_else(|error| format!("{error:#}"));
+    let (observed, observed_zh, order_id) = match observed {
+        Ok(Observation { english, chinese, order_id }) => (english, Some(chinese), Some(order_id)),
+        Err(error) => (format!("{error:#}"), None, None),
+    };
     let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    FaultOutcome { expected: fault.switch().expected.to_owned(), observed, holds, took_ms }
+    FaultOutcome { expected: fault.switch().expected.to_owned(), observed, observed_zh, order_id, holds, took_ms }
 }
 
 #[cfg(test)]

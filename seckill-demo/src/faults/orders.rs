@@ -7,6 +7,7 @@ use shop_platform::events::ORDER_EVENTS;
 use shop_simulators::gateway::GatewayFaultPlan;
 use shop_simulators::gateway::tables::event;
 
+use super::Observation;
 use super::context::FaultContext;
 use crate::stack::ready::ReadinessProbe;
 use crate::stack::shop::until;
@@ -23,7 +24,7 @@ pub(super) async fn arm_crash(ctx: &FaultContext) -> Result<()> {
     ReadinessProbe::Http(ctx.shop.at.orders).wait().await
 }
 
-pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<String> {
+pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<Observation> {
     let FaultContext { shop, admin, .. } = ctx;
     let kim = shop.user("kim");
     for _ in 0..MAX_ATTEMPTS {
@@ -45,10 +46,14 @@ pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<String> {
             && half.message == check.message
         {
             let seconds = (check.at.0 - half.at.0) as f64 / 1000.0;
-            return Ok(format!(
-                "order-service died after the commit; the checkback published the message after {seconds:.1} s; the order has one \
-                 red packet"
-            ));
+            return Ok(Observation {
+                english: format!(
+                    "order-service died after the commit; the checkback published the message after {seconds:.1} s; \
+                     the order has one red packet"
+                ),
+                chinese: format!("订单服务在提交之后崩溃；{seconds:.1} 秒后回查使消息得以发布；订单恰好有一个红包"),
+                order_id: order,
+            });
         }
     }
     bail!(
@@ -56,7 +61,7 @@ pub(super) async fn killed_before_end(ctx: &FaultContext) -> Result<String> {
     )
 }
 
-pub(super) async fn webhook_dropped(ctx: &FaultContext) -> Result<String> {
+pub(super) async fn webhook_dropped(ctx: &FaultContext) -> Result<Observation> {
     let shop = &ctx.shop;
     let lea = shop.user("lea");
     let dropped = GatewayFaultPlan { drop_webhooks: 1, ..GatewayFaultPlan::default() };
@@ -64,6 +69,11 @@ pub(super) async fn webhook_dropped(ctx: &FaultContext) -> Result<String> {
     let events = event::Entity::find().filter(event::Column::IntentId.eq(payment)).all(&ctx.databases.gateway).await?;
     let failed_attempts: i64 = events.iter().map(|event| event.failed_attempts).sum();
     ensure!(failed_attempts > 0, "the webhook of somebody else was dropped: try again when nobody else pays");
-    ctx.check_each_effect_once(&[order]).await?;
-    Ok(format!("the gateway called {} times; the order is paid once, and has one red packet", failed_attempts + 1))
+    ctx.check_each_effect_once(std::slice::from_ref(&order)).await?;
+    let calls = failed_attempts + 1;
+    Ok(Observation {
+        english: format!("the gateway called {calls} times; the order is paid once, and has one red packet"),
+        chinese: format!("网关回调了 {calls} 次；订单只支付一次，恰好有一个红包"),
+        order_id: order,
+    })
 }

@@ -12,6 +12,7 @@ use shop_platform::sales::PURCHASES_GROUP;
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
+use super::Observation;
 use super::context::FaultContext;
 use crate::stack::sale::SaleDriver;
 use crate::stack::shop::until;
@@ -24,17 +25,17 @@ const LOCK_DURATION: Duration = Duration::from_secs(4);
 const UNLOCK_DURATION: Duration = Duration::from_millis(120);
 
 /// Each fault has a sale of its own, which is stopped however the fault ends.
-pub(super) async fn in_new_sale<F: Future<Output = Result<String>>>(
+pub(super) async fn in_new_sale<F: Future<Output = Result<Observation>>>(
     ctx: &FaultContext,
     fault: impl FnOnce(SaleDriver) -> F,
-) -> Result<String> {
+) -> Result<Observation> {
     let sale = SaleDriver::open(&ctx.shop, &format!("fault-{}", Uuid::now_v7()), UNITS).await?;
     let observed = fault(sale.clone()).await;
     let stopped = sale.stop().await;
     observed.and_then(|observed| stopped.map(|()| observed))
 }
 
-pub(super) async fn database_slow(ctx: &FaultContext, sale: SaleDriver) -> Result<String> {
+pub(super) async fn database_slow(ctx: &FaultContext, sale: SaleDriver) -> Result<Observation> {
     let db = database::connect(&database::sqlite_url(&ctx.orders)).await?;
     // The lock precedes the first purchase, or the purchases could all become orders before the fault begins.
     let lock = database::begin(&db).await.context("the database cannot be locked")?;
@@ -56,14 +57,18 @@ pub(super) async fn database_slow(ctx: &FaultContext, sale: SaleDriver) -> Resul
     let drained =
         || async { ctx.admin.client().lag(PURCHASES_GROUP, SALE_PURCHASE).await.ok().filter(|lag| *lag == 0) };
     until("the queue of purchases to drain", drained).await?;
-    Ok(format!(
-        "all {UNITS} buyers had a response after {} ms, when {waiting} purchases were in the queue; now each has an order",
-        took.as_millis()
-    ))
+    let ms = took.as_millis();
+    Ok(Observation {
+        english: format!(
+            "all {UNITS} buyers had a response after {ms} ms, when {waiting} purchases were in the queue; now each has an order"
+        ),
+        chinese: format!("{UNITS} 位买家在 {ms} 毫秒内得到答复，当时队列中有 {waiting} 次抢购；现在每人都有订单"),
+        order_id: last_order(purchases)?,
+    })
 }
 
-pub(super) async fn redis_flushed(ctx: &FaultContext, sale: SaleDriver) -> Result<String> {
-    buy_concurrently(&sale, 0..UNITS / 2).await?;
+pub(super) async fn redis_flushed(ctx: &FaultContext, sale: SaleDriver) -> Result<Observation> {
+    let early_purchases = buy_concurrently(&sale, 0..UNITS / 2).await?;
     let redis = ctx.own_redis.as_ref().context("the shop has no Redis of its own")?;
     let gate = RedisStockGate::connect(redis)?;
     let lost = gate.status(&sale.id).await?.context("the sale has no gate")?;
@@ -76,7 +81,17 @@ pub(super) async fn redis_flushed(ctx: &FaultContext, sale: SaleDriver) -> Resul
     let late = sale.try_buy("late").await?.err().context("more was sold than there was")?;
     ensure!(late.name() == "sold_out", "the buyer after the last one got {late}");
     sale.settled(|sale| sale["database"]["orders"] == UNITS && sale["database"]["left"] == 0).await?;
-    Ok(format!("open again after {open_ms} ms; all {UNITS} units were sold, and no more"))
+    Ok(Observation {
+        english: format!("open again after {open_ms} ms; all {UNITS} units were sold, and no more"),
+        chinese: format!("{open_ms} 毫秒后重新开放；{UNITS} 件全部售出，没有超卖"),
+        order_id: last_order(early_purchases)?,
+    })
+}
+
+/// An order has the id of its purchase.
+fn last_order(mut purchases: Vec<(String, String)>) -> Result<String> {
+    let (_, purchase) = purchases.pop().context("nobody has bought")?;
+    Ok(purchase)
 }
 
 /// Holds the write lock of an SQLite file most of the time. Returns only if that fails.

@@ -31,8 +31,6 @@ pub(crate) struct LoadSample {
     failed: f64,
     /// Purchases that have reached the database, also those that still wait there or that it has rejected.
     database_purchases: f64,
-    /// Orders that the database has written.
-    orders: f64,
     /// `null` if there was no response.
     p50_ms: Option<f64>,
     p99_ms: Option<f64>,
@@ -80,7 +78,6 @@ struct LoadSampler {
     /// All buyers whose request has ended without a unit.
     rejected: u64,
     sampled_at: Duration,
-    sampled_orders: u64,
     sampled_purchases: u64,
     recent: RecentResponseStats,
 }
@@ -112,8 +109,6 @@ impl LoadSampler {
         let came = arrived(at);
         let arrivals = came - arrived(self.sampled_at);
         self.sampled_at = at;
-        let orders = stock.orders.saturating_sub(self.sampled_orders);
-        self.sampled_orders = stock.orders;
         let purchases = database_purchases.saturating_sub(replace(&mut self.sampled_purchases, database_purchases));
         let responses = accepted + sold_out + failed;
         LoadSample {
@@ -123,7 +118,6 @@ impl LoadSampler {
             sold_out: f64::from(sold_out) / seconds,
             failed: f64::from(failed) / seconds,
             database_purchases: purchases as f64 / seconds,
-            orders: orders as f64 / seconds,
             p50_ms: (responses > 0).then(|| times.percentile_ms(50.0)),
             p99_ms: (responses > 0).then(|| times.percentile_ms(99.0)),
             waiting: came.saturating_sub(self.rejected + stock.orders),
@@ -153,7 +147,7 @@ mod tests {
         assert_eq!((first.waiting, first.left, first.p99_ms), (2, 1, Some(1.0)));
         let second = sampler.sample(Duration::from_secs(2), with_orders(2), 2);
         assert_eq!((second.arrivals, second.waiting, second.left, second.p99_ms), (2.0, 4, 0, None));
-        assert_eq!([first.orders, second.orders], [2.0, 1.0 / 1.5]);
+        assert_eq!([first.database_purchases, second.database_purchases], [2.0, 1.0 / 1.5]);
     }
 
     #[test]
@@ -161,6 +155,6 @@ mod tests {
         let mut sampler = LoadSampler { buyers: 100, rate: 10, ..LoadSampler::default() };
         let stock = DatabaseStock { units: 50, sold: 0, reserved: 0, orders: 0 };
         let samples = [(1, 10), (3, 30)].map(|(at_s, begun)| sampler.sample(Duration::from_secs(at_s), stock, begun));
-        assert_eq!(samples.map(|sample| (sample.database_purchases, sample.orders)), [(10.0, 0.0); 2]);
+        assert_eq!(samples.map(|sample| (sample.database_purchases, sample.left)), [(10.0, 50); 2]);
     }
 }

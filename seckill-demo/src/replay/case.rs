@@ -6,9 +6,11 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use futures_util::FutureExt;
+use jiff::Timestamp;
 use mq_admin::Admin;
 use mq_admin::explain::Stage;
 use mq_client::ClientOptions;
+use order_service::orders::service::COUPONS_GROUP;
 use order_service::red_packets;
 use shop_platform::clock::Clock;
 use shop_platform::events;
@@ -18,11 +20,11 @@ use shop_platform::signature::Secret;
 use shop_simulators::gateway::CARD;
 use thiserror::Error;
 
-use super::outcome::{PRICE_MINOR, RedPacketAudit};
+use super::outcome::{LostDiskRepair, PRICE_MINOR, RedPacketAudit};
 use super::points::{AFTER_COMMIT, ASYNC_FLUSH, CrashKind, CrashPoint, CrashTarget, NEVER_PAID, ShopVariant};
 use super::processes::{CrashScenarioProcesses, PlannedCrash};
-use super::tables;
-use super::timeline::{OrderStep, read_steps};
+use super::timeline::{OrderStep, read_story};
+use super::{repair, tables};
 use crate::stack::api_client::ApiClient;
 use crate::stack::group::{REPLICAS, ReplicaGroup};
 use crate::stack::ports::PortAllocator;
@@ -32,7 +34,7 @@ use crate::stack::ready::ReadinessProbe;
 use crate::stack::shop::{retry, until};
 use crate::stack::{catalogue, topics};
 
-/// The first check comes after a second, and then one every second.
+/// The first check comes after a second, and then one every second. The report and the page say so.
 const FAST_CHECKS: &str = "transactionTimeOut=1000\ntransactionCheckInterval=1000\n";
 const SMALL_FILES: &str = "mappedFileSizeCommitLog=16777216\n";
 /// The interval is long, so that the power cut precedes the next flush on a slow machine too.
@@ -51,6 +53,8 @@ pub(super) struct CaseResult {
     pub(super) audit: RedPacketAudit,
     /// The steps of the order that has crashed between its commit and its verdict. Empty in all other cases.
     pub(super) story: Vec<OrderStep>,
+    /// Only Checkback's case of the lost disk without replicas has a repair. `audit` is the state before it.
+    pub(super) repair: Option<LostDiskRepair>,
 }
 
 /// Runs the case in `dir` and counts.
@@ -124,30 +128,40 @@ impl CrashScenarioRunner {
             }
             return Err(error);
         }
-        let story_order = if point.name == AFTER_COMMIT { crashed_order } else { None };
-        self.finish(processes, story_order).await
+        let audit = self.audit().await?;
+        let story = match crashed_order {
+            Some(order_id) if point.name == AFTER_COMMIT => Box::pin(self.story(&order_id)).await?,
+            _ => Vec::new(),
+        };
+        processes.stop().await?;
+        Ok(CaseResult { audit, story, repair: None })
     }
 
-    /// Waits until the consumer has read everything, audits the tables and stops the processes.
-    async fn finish(&self, processes: CrashScenarioProcesses, story_order: Option<String>) -> Result<CaseResult> {
+    /// Waits until the red packet service has read everything, and audits the tables.
+    async fn audit(&self) -> Result<RedPacketAudit> {
         self.wait_until_drained(red_packets::GROUP).await?;
-        let mut story = Vec::new();
-        if let Some(order_id) = story_order {
-            let admin = self.admin()?;
-            story = retry("the order's timeline", || read_steps(&admin, &order_id)).await?;
-            admin.client().close();
-        }
-        let audit = tables::audit(&self.programs).await?;
-        processes.stop().await?;
-        Ok(CaseResult { audit, story })
+        tables::audit(&self.programs).await
+    }
+
+    /// Reads the order's steps once its other consumer has run too, so that every run reads the same timeline.
+    async fn story(&self, order_id: &str) -> Result<Vec<OrderStep>> {
+        self.wait_until_drained(COUPONS_GROUP).await?;
+        let admin = self.admin()?;
+        let story = retry("the order's timeline", || read_story(&admin, order_id)).await?;
+        admin.client().close();
+        Ok(story)
     }
 
     /// Pays all orders while the consumer is down. The broker then loses its disk, and the consumer reads what is left.
     async fn lose_disk(&self, orders: usize) -> Result<CaseResult> {
         let mut processes = Box::pin(self.start(None, FAST_CHECKS)).await?;
+        let since = Timestamp::now();
+        let mut paid_orders = Vec::new();
         for number in 0..orders {
             if self.variant == ShopVariant::Transactional {
-                self.wait_for_stage(&self.pay_shop().await?, events::ORDER_EVENTS, Stage::Visible).await?;
+                let order_id = self.pay_shop().await?;
+                self.wait_for_stage(&order_id, events::ORDER_EVENTS, Stage::Visible).await?;
+                paid_orders.push(order_id);
             } else {
                 self.pay_rival(number).await?;
             }
@@ -164,7 +178,22 @@ impl CrashScenarioRunner {
             topics::create(self.at.name_server, &events::TOPICS).await?;
         }
         self.start_consumer(&mut processes).await?;
-        self.finish(processes, None).await
+        let audit = self.audit().await?;
+        let mut repair = None;
+        if self.variant == ShopVariant::Transactional && self.group.is_none() {
+            repair = Some(Box::pin(self.repair(paid_orders, since)).await?);
+        }
+        processes.stop().await?;
+        Ok(CaseResult { audit, story: Vec::new(), repair })
+    }
+
+    /// Finds the lost orders, publishes their events again, and audits the tables.
+    async fn repair(&self, mut paid_orders: Vec<String>, since: Timestamp) -> Result<LostDiskRepair> {
+        paid_orders.sort();
+        let listed_orders = repair::list_lost_orders(&self.programs, since).await?;
+        repair::republish(&self.programs, since).await?;
+        self.wait_for_packets().await;
+        Ok(LostDiskRepair { paid_orders, listed_orders, audit: self.audit().await? })
     }
 
     fn plan_crash(&self, point: &CrashPoint) -> Result<PlannedCrash> {

@@ -13,9 +13,10 @@ use serde_json::Value;
 use shop_platform::events::{ORDER_EVENTS, tag};
 
 use super::case::CrashScenarioRunner;
-use super::outcome::{Claim, PACKET_MINOR, PRICE_MINOR, new_table};
+use super::outcome::{Claim, PACKET_MINOR, PRICE_MINOR};
 use super::points::{CrashTarget, ShopVariant};
 use super::processes::PlannedCrash;
+use super::report::new_table;
 use super::tables;
 use super::timeline::{OrderStep, read_steps};
 use crate::stack::ready::ReadinessProbe;

@@ -7,6 +7,8 @@ mod commit_order;
 mod outcome;
 mod points;
 mod processes;
+mod repair;
+mod report;
 pub mod rivals;
 mod tables;
 mod timeline;
@@ -21,8 +23,9 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-pub use outcome::{CrashPointComparison, CrashReplayReport, RedPacketAudit, VariantResult};
+pub use outcome::{CrashPointComparison, LostDiskRepair, RedPacketAudit, VariantResult};
 pub use points::{CrashKind, CrashPoint, CrashTarget, POINTS, ShopVariant, select};
+pub use report::CrashReplayReport;
 pub use timeline::OrderStep;
 
 /// Cases that run in parallel. Each has four processes, or seven with a replica group, which mostly wait.
@@ -44,13 +47,16 @@ pub struct ReplayProgress {
     /// The steps of the order that has crashed between its commit and its verdict, once that point is replayed.
     pub story: Vec<OrderStep>,
     pub rows: Vec<CrashPointComparison>,
+    /// `null` until the lost disk without replicas is replayed.
+    pub repair: Option<LostDiskRepair>,
 }
 
 impl ReplayProgress {
     /// Returns the progress before the first case. `points` selects as [`CrashReplayOptions::points`] does.
     #[must_use]
     pub fn new(points: &[String]) -> Self {
-        Self { story: Vec::new(), rows: select(points).into_iter().map(CrashPointComparison::new).collect() }
+        let rows = select(points).into_iter().map(CrashPointComparison::new).collect();
+        Self { story: Vec::new(), rows, repair: None }
     }
 }
 
@@ -85,7 +91,10 @@ pub async fn paid_no_red_packet(
         let (index, column, outcome) = result??;
         progress.rows[index].results[column].audit = Some(outcome.audit);
         progress.story.extend(outcome.story);
+        if outcome.repair.is_some() {
+            progress.repair = outcome.repair;
+        }
         on_progress(&progress);
     }
-    Ok(CrashReplayReport::new(options.orders, progress.story, progress.rows))
+    Ok(CrashReplayReport::new(options.orders, progress))
 }

@@ -7,6 +7,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use shop_platform::events::ORDER_EVENTS;
 
+/// Services describe their effects as `name: value`. The red packet service uses this name.
+const PACKET_EFFECT: &str = "red packet:";
+
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct OrderStep {
     pub(super) after_ms: i64,
@@ -30,4 +33,11 @@ pub(super) async fn read_steps(admin: &Admin, order: &str) -> Result<Vec<OrderSt
         OrderStep { after_ms: step.at.0 - start_ms, stage: step.stage, detail: step.detail, event, what }
     });
     Ok(steps.collect())
+}
+
+/// Reads the steps that lead to the order's red packet. It leaves out the effects of other consumers, such as the coupon.
+pub(super) async fn read_story(admin: &Admin, order: &str) -> Result<Vec<OrderStep>> {
+    let mut steps = read_steps(admin, order).await?;
+    steps.retain(|step| step.stage != Stage::Inbox || step.what.starts_with(PACKET_EFFECT));
+    Ok(steps)
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -101,6 +101,13 @@ impl ProcessSpec {
         };
         let process = Process::spawn(name, &mut command, STOP_TIMEOUT, on_line);
         process.with_context(|| format!("cannot start {name}: {}", self.path.display()))
+    }
+
+    /// Runs a command to its end, and collects what it prints.
+    pub(crate) async fn output(&self) -> Result<Output> {
+        let mut command = child_command(&self.path);
+        command.args(&self.args).envs(self.env.iter().map(|(name, value)| (name, value))).kill_on_drop(true);
+        command.output().await.with_context(|| format!("cannot start {}: {}", self.name, self.path.display()))
     }
 }
 

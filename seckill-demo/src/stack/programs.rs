@@ -4,6 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
+use order_service::orders;
 
 use super::database;
 use super::nginx;
@@ -255,7 +257,9 @@ impl ProcessSpecFactory {
     #[must_use]
     pub fn orders(&self) -> ProcessSpec {
         let users = USERS.map(|user| format!("{user}:{PASSWORD}")).join(",");
-        self.service("orders", "order-service", "serve", self.at.orders).env("PRESET_USERS", users)
+        let orders = self.service("orders", "order-service", "serve", self.at.orders).env("PRESET_USERS", users);
+        // Browsers reach an exposed demo under any name.
+        if self.is_exposed { orders.env("RETURN_HOSTS", "*") } else { orders }
     }
 
     #[must_use]
@@ -289,6 +293,20 @@ impl ProcessSpecFactory {
     pub fn analytics(&self) -> ProcessSpec {
         let source = self.database_url("orders");
         self.service("analytics", "order-service", "analytics", self.at.analytics).env("SOURCE_URL", source)
+    }
+
+    /// The command that lists, as JSON, the order service's transactions whose messages the broker has lost.
+    pub(crate) fn compare_orders(&self, since: Timestamp) -> ProcessSpec {
+        self.mq("compare")
+            .args(["outbox", "compare", "--json", "--group", orders::service::GROUP])
+            .args(["--database", &self.database_url("orders"), "--since", &since.to_string()])
+            .env("NAMESRV_ADDR", self.at.name_server.to_string())
+    }
+
+    /// The command that publishes the order service's messages again.
+    pub(crate) fn republish_orders(&self, since: Timestamp) -> ProcessSpec {
+        let republish = self.service("orders", "order-service", "republish", self.at.orders);
+        republish.args(["orders", "--since", &since.to_string()])
     }
 
     /// The order service that sends plain messages. Only the replay uses it.

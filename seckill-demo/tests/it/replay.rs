@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use mq_testkit::process::shop_launcher;
-use seckill_demo::replay::POINTS;
+use seckill_demo::replay::{CrashKind, POINTS};
 use serde_json::{Value, json};
 
 const README: &str = include_str!("../../../README.md");
@@ -46,18 +46,37 @@ mod needs_redis {
             "--points",
             "never paid,commit and send,ASYNC_FLUSH,no replicas,acknowledgement",
         ]);
-        let (story, _) = report.split_once('┌').unwrap();
-        let (_, mut rest) = story.split_once("never hears of it: lost 88.").expect(&report);
-        for step in ["  half message ", "  commit ", "  crash ", "  checkback ", "  OP record ", " red packet: 0.88"] {
-            (_, rest) = rest.split_once(step).unwrap_or_else(|| panic!("no{step}in its place:\n{report}"));
-        }
         let rows: Vec<_> = report.lines().filter(|line| line.starts_with('│') && line.contains(':')).collect();
         assert_eq!(rows.len(), 5, "{report}");
         for row in rows {
             let row = row.replace(['│', '┆'], "|").split_whitespace().collect::<Vec<_>>().join(" ");
             assert!(README.contains(&row), "README.md lacks {row}");
         }
-        assert!(README.contains(&format!("the other {} crash points", POINTS.len() - 1)));
+        let crashes = POINTS.iter().filter(|point| point.crash != CrashKind::LostDisk).count();
+        assert!(README.contains(&format!("all {crashes} crash points")));
+    }
+
+    #[test]
+    #[ignore = "needs Redis"]
+    fn story_issues_one_red_packet_after_the_checkback() {
+        let report = replay(&["paid-no-red-packet", "--points", "commit and send"]);
+        let (_, mut rest) = report.split_once("never hears of it: lost 88.").expect(&report);
+        for step in ["half message", "commit", "crash", "checkback", "verdict (OP record)", "red packet"] {
+            let step = format!("  {step}  ");
+            (_, rest) = rest.split_once(&step).unwrap_or_else(|| panic!("no{step}in its place:\n{report}"));
+        }
+        assert_eq!(report.matches("issues the packet").count(), 1, "{report}");
+    }
+
+    #[test]
+    #[ignore = "needs Redis"]
+    fn orders_of_a_lost_disk_get_their_packets_after_the_repair() {
+        let report = replay(&["paid-no-red-packet", "--points", "no replicas", "--json"]);
+        let report: Value = serde_json::from_str(&report).unwrap();
+        let audit = |lost: i64| json!({"lost_minor": lost, "doubled_minor": 0, "invented_minor": 0});
+        assert_eq!(report["rows"][0]["results"][3], json!({"variant": "transactional", "audit": audit(264)}));
+        assert_eq!(report["repair"]["listed_orders"].as_array().unwrap().len(), 3);
+        assert_eq!(report["repair"]["audit"], audit(0));
     }
 
     #[test]

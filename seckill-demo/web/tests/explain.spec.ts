@@ -42,3 +42,14 @@ test("a dead letter gets another try, and its parcel leaves", async ({ page }) =
   await expect(page.getByText("Order shipped", { exact: true })).toBeVisible();
   await expect(page.getByText("No missing step found")).toBeVisible();
 });
+
+test("the Chinese timeline of a dead letter quotes the carrier's error", async ({ page }) => {
+  await page.goto("/#/explain");
+  await press(panel(page, "Paid, but no parcel"), "Make such an order");
+  await press(page, "中文");
+  const missing = page.getByRole("listitem").filter({ hasText: "logistics-carrier 每次处理都失败了。" });
+  await expect(missing).toContainText("the carrier");
+  // Later tests get a shop without an open dead letter.
+  await press(missing, "重新投递");
+  await expect(page.getByText("订单已发货", { exact: true })).toBeVisible();
+});

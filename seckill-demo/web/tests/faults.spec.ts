@@ -1,4 +1,4 @@
-import { cells, press, row } from "@checkback/ui/testing";
+import { cells, follow, panel, press, row } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
 import { inspect, NODES, test } from "./shop";
 
@@ -17,7 +17,17 @@ test("each fault switch observes what it expects", async ({ page }) => {
   }
   await page.reload();
   await expect(page.getByText("As expected ·")).toHaveCount(NODES === "1" ? 7 : 8);
+  await expect(page.getByRole("link", { name: "Show the order’s timeline" })).toHaveCount(NODES === "1" ? 7 : 8);
   await inspect(page, "break");
+});
+
+test("the result of a fault links to the timeline of its order", async ({ page, request }) => {
+  const headers = { "x-admin-token": (await (await request.get("/demo")).json()).admin_token };
+  const { order_id } = await (await request.post("/faults/drop-webhook", { headers, timeout: 0 })).json();
+  await page.goto("/#/break");
+  await follow(panel(page, "Drop a webhook"), "Show the order’s timeline");
+  await expect(page.getByLabel("Order id")).toHaveValue(order_id);
+  await expect(panel(page, "Timeline").getByText("Order paid", { exact: true })).toBeVisible();
 });
 
 test("live data go on after nginx was killed", async ({ page }) => {

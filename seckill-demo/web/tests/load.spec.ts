@@ -20,11 +20,11 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
   await expect(cells(closing, "Orders")).toHaveText([units, units]);
   await expect(cells(closing, "Lost")).toHaveText(["0", "0"]);
   await expect(cells(closing, "Oversold")).toHaveText(["0", "0"]);
-  await expect(page.getByRole("img", { name: /queue p99: at most [1-9].*database p99: at most [1-9]/ })).toBeVisible();
-  await expect(page.getByRole("img", { name: /queue orders written: at most [1-9]/ })).toBeVisible();
   await expect(page.getByText(/the database peaked at [1-9]\d* purchases a second instead of [1-9]/)).toBeVisible();
-  await expect(page.getByText(/^Chosen rate: [1-9]/)).toBeVisible();
   await inspect(page, "load");
+  await page.getByText("More charts").click();
+  await expect(page.getByRole("img", { name: /queue p99: at most [1-9].*database p99: at most [1-9]/ })).toBeVisible();
+  await inspect(page, "load-more-charts");
 
   await page.goto("/#/admin/orders");
   const orders = cells(page, "Timeline");
@@ -33,6 +33,17 @@ test("a load sells exactly its stock in both ways, and its orders fill several p
   await press(page, "Next page");
   await expect(orders).toHaveCount(20);
   expect(new Set([...newer, ...(await orders.allTextContents())]).size).toBe(40);
+});
+
+test("the only unfolded chart shows the arrivals and the load on the database in both modes", async ({ page }) => {
+  const run = (database_purchases: number) => ({ samples: [{ at_s: 1, arrivals: 120, database_purchases }] });
+  const job = { state: "running", progress: { queued: run(50), direct: run(119) } };
+  await page.route("**/demo/load/events", (route) => route.fulfill({ body: `data: ${JSON.stringify(job)}\n\n` }));
+  await page.goto("/#/load");
+  await expect(page.getByRole("figure").getByRole("img")).toHaveAccessibleName(
+    "Buyers who arrive: at most 120; With the queue: at most 50; Straight to the database: at most 119",
+  );
+  await expect(page.getByRole("figure")).toHaveCount(1);
 });
 
 test("the slider sets the rate of orders at the broker", async ({ page }) => {

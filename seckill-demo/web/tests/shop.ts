@@ -36,12 +36,31 @@ export const test = base.extend<object, { data: string; shop: string }>({
   baseURL: ({ shop }, use) => use(shop),
 });
 
-export const inspect = inspector(async (command) => {
+const inspectLooks = inspector(async (command) => {
   // The commands of fault switches would break the shop.
   if (!command.startsWith("curl ") || command.includes("/faults/")) return;
   const { stdout } = await promisify(exec)(`${command} --fail`);
   expect(JSON.parse(stdout), command).toBeInstanceOf(Object);
 });
+
+/** Checks what holds for every page of the shop. Unlike the console, the shop translates all its sentences. */
+export async function inspect(page: Page, name: string) {
+  await inspectLooks(page, name);
+  await page.locator("header").getByText("中文").dispatchEvent("click");
+  await expect(page.locator("html")).toHaveAttribute("lang", "zh");
+  expect.soft(await page.evaluate(englishTexts), `English texts of ${name} in Chinese`).toEqual([]);
+  await page.locator("header").getByText("English").dispatchEvent("click");
+  await expect(page.locator("html")).toHaveAttribute("lang", "en");
+}
+
+/** Runs in the browser. Returns each text with two English words in a row, except for code and the details of alerts. */
+function englishTexts() {
+  return [...document.querySelectorAll("#root *")]
+    .filter((element) => !element.closest("code, [role=alert] [lang=en]"))
+    .flatMap((element) => [...element.childNodes].filter((node) => node instanceof Text))
+    .map((text) => text.data)
+    .filter((text) => /[A-Za-z]{2,} [a-z]{2,}/.test(text.replace(/`.*?`/g, "")));
+}
 
 export const expectState = (page: Page, state: string) =>
   expect(panel(page, "Summary").getByRole("status")).toHaveText(state);

@@ -1,6 +1,6 @@
 // What became of each message with a key. The sentences are those of `mq explain`, which speaks English.
 import { type ReactNode, useState } from "react";
-import { duration } from "./duration";
+import { duration, elapsed } from "./duration";
 import { Pill } from "./Pill";
 import { type Text, useText } from "./preferences";
 import type { Tone } from "./theme";
@@ -41,7 +41,7 @@ interface Props<R> {
     topics: Record<string, string>;
     timeline: (Entry & { at: number; what: string; client?: string | null })[];
     waiting: (Entry & { what: string })[];
-    missing: (Entry & { why: string; fix: string; remedy?: R | null })[];
+    missing: (Entry & { why: ReactNode; fix: string; remedy?: R | null })[];
   };
   /** The language of the steps, if the page has translated them. */
   lang?: string;
@@ -72,7 +72,7 @@ export function Verdict({ missing, isPartial }: { missing?: number; isPartial?: 
   return <span role="status">{missing !== undefined && verdict}</span>;
 }
 
-/** One message: a bar on the time axis of all messages, and its steps below it. */
+/** One message: a bar on the time axis of all messages, and its steps below it, with their times since its first step. */
 function MessageTimeline<R extends Remedy>({
   message,
   of: all,
@@ -107,7 +107,7 @@ function MessageTimeline<R extends Remedy>({
       </summary>
       <ol>
         {steps.map(({ key, at, stage, what, client }) => (
-          <Step key={key} when={`+${duration(at - start)}`} stage={stage} what={what} client={client} lang={lang} />
+          <Step key={key} when={elapsed(at - first)} stage={stage} what={what} client={client} lang={lang} />
         ))}
         {all.waiting.filter(isOwn).map(({ stage, what }) => (
           <Step key={what} when={t("waiting", "等待中")} stage={stage} what={what} lang={lang} />

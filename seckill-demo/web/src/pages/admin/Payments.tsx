@@ -106,9 +106,9 @@ function PaymentList({ path, title }: { path: "/admin/payments" | "/admin/refund
                   {state === "paid" && refund(order_id)}
                   {state === "refund_failed" && resolve(order_id, id)}
                   {failure && (
-                    <span className="muted" lang="en">
+                    <code className="muted" lang="en">
                       {failure}
-                    </span>
+                    </code>
                   )}
                 </div>
               ),

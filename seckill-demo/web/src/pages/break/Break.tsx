@@ -1,5 +1,6 @@
 import { duration, Page, Panel, Pill, ProblemAlert, type Text, useAction, useText } from "@checkback/ui";
 import { Button } from "antd";
+import { Link } from "wouter";
 import { operator, visitor } from "../../api/clients";
 import { usePolled, usePostCommand } from "../../api/live";
 import { PROBLEMS } from "../../api/problems";
@@ -101,13 +102,7 @@ function FaultSwitch({ name, happens, expected, unavailable, is_running, outcome
         <div role="status">
           <h3>{t("Observed", "实际")}</h3>
           {result ? (
-            <div className="action">
-              <p lang="en">{result.observed}</p>
-              <Pill tone={result.holds ? "good" : "bad"}>
-                {result.holds ? t("As expected", "符合预期") : t("Not as expected", "不符合预期")} ·{" "}
-                {duration(result.took_ms)}
-              </Pill>
-            </div>
+            <Outcome {...result} />
           ) : (
             <p className="muted">{isRunning ? t("watching the shop…", "观察中…") : idle}</p>
           )}
@@ -115,5 +110,18 @@ function FaultSwitch({ name, happens, expected, unavailable, is_running, outcome
       </div>
       <ProblemAlert problem={problem} />
     </Panel>
+  );
+}
+
+function Outcome({ observed, observed_zh, order_id, holds, took_ms }: Demo["FaultOutcome"]) {
+  const t = useText();
+  return (
+    <div className="action">
+      {observed_zh ? <p>{t(observed, observed_zh)}</p> : <code lang="en">{observed}</code>}
+      <Pill tone={holds ? "good" : "bad"}>
+        {holds ? t("As expected", "符合预期") : t("Not as expected", "不符合预期")} · {duration(took_ms)}
+      </Pill>
+      {order_id && <Link href={`/explain/${order_id}`}>{t("Show the order’s timeline", "查看订单时间线")}</Link>}
+    </div>
   );
 }

@@ -1,5 +1,5 @@
 // What became of each message of an order. The technical details are those of `mq explain`, which speaks English.
-import { LivePanel, MessageTimelines, useText, Verdict } from "@checkback/ui";
+import { LivePanel, MessageTimelines, useLanguage, useText, Verdict } from "@checkback/ui";
 import { Checkbox } from "antd";
 import { useState } from "react";
 import { Redirect } from "wouter";
@@ -10,7 +10,7 @@ import { shortId } from "../../ui/format";
 import { outageSteps, paymentMessage } from "./outages";
 import { RemedyButton } from "./RemedyButton";
 import { missingSteps } from "./subscriptions";
-import { inWords, reasonInWords, TITLES } from "./words";
+import { chineseReason, inWords, TITLES } from "./words";
 
 type Row = Omit<Orders["TimelineStep"], "stage"> & { stage: Orders["Stage"] | "commit" };
 
@@ -47,7 +47,7 @@ export function Timeline({ order }: { order: string }) {
           .map((step) => ({ ...step, what: t("The message comes later.", "消息稍后送达。") }));
         const missing = missingSteps(explanation).map((step) => {
           if (showsDetails) return step;
-          return { ...step, why: t(...reasonInWords(step)), fix: step.fix && t(step.fix, "处理方法见技术细节。") };
+          return { ...step, why: <Reason step={step} />, fix: step.fix && t(step.fix, "处理方法见技术细节。") };
         });
         const timeline = [
           ...explanation.timeline.flatMap((step): Row[] => {
@@ -66,5 +66,17 @@ export function Timeline({ order }: { order: string }) {
         );
       }}
     </LivePanel>
+  );
+}
+
+/** Says why a step is missing. The English sentence includes the handler's error, and the Chinese one quotes it. */
+function Reason({ step }: { step: Orders["MissingStep"] }) {
+  const [language] = useLanguage();
+  if (language !== "zh") return step.why;
+  if (!step.error) return chineseReason(step);
+  return (
+    <>
+      {chineseReason(step)}错误：<code lang="en">{step.error}</code>
+    </>
   );
 }

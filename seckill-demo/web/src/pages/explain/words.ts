@@ -78,8 +78,8 @@ const CHINESE_REASONS: Partial<Record<Orders["Stage"], string>> = {
   search: "部分消息暂时无法查找，结果不完整。",
 };
 
-export function reasonInWords({ stage, why, remedy }: Orders["MissingStep"]): Text {
-  if (remedy?.action === "startConsumer") return [why, `${remedy.group} 没有在线的消费者。`];
-  if (remedy?.action === "resend") return [why, `${remedy.group} 每次处理都失败了。`];
-  return [why, CHINESE_REASONS[stage] ?? why];
+export function chineseReason({ stage, remedy }: Orders["MissingStep"]) {
+  if (remedy?.action === "startConsumer") return `${remedy.group} 没有在线的消费者。`;
+  if (remedy?.action === "resend") return `${remedy.group} 每次处理都失败了。`;
+  return CHINESE_REASONS[stage] ?? "缺少这一步，原因见技术细节。";
 }

@@ -6,7 +6,6 @@ import type { Demo } from "../../api/types";
 import "uplot/dist/uPlot.min.css";
 import "./chart.css";
 
-const HEIGHT = 190;
 /** The pattern of each measure's line, and its name in CSS. */
 const DASHES = [
   [[], "solid"],
@@ -28,12 +27,13 @@ interface Props {
   title: Text;
   measures: Measure[];
   isLogarithmic?: boolean;
-  /** The chosen rate of orders, which is drawn as a level line. */
-  rate?: number | null;
+  /** A measure that both modes share. It is drawn once, as a grey area behind the lines. */
+  area?: Required<Measure>;
+  height?: number;
   comparison: Demo["LoadComparison"];
 }
 
-export function Chart({ title, measures, isLogarithmic = false, rate, comparison }: Props) {
+export function Chart({ title, measures, isLogarithmic = false, area, height = 190, comparison }: Props) {
   const t = useText();
   const [theme] = useTheme();
   const frame = useRef<HTMLDivElement>(null);
@@ -41,34 +41,42 @@ export function Chart({ title, measures, isLogarithmic = false, rate, comparison
   useEffect(() => {
     const element = frame.current;
     if (!element) return;
-    const chart = new uPlot(options(theme, measures, isLogarithmic, element.clientWidth), undefined, element);
-    const resizing = new ResizeObserver(() => chart.setSize({ width: element.clientWidth, height: HEIGHT }));
+    const size = () => ({ width: element.clientWidth, height });
+    const chart = new uPlot({ ...options(theme, measures, isLogarithmic), ...size() }, undefined, element);
+    const resizing = new ResizeObserver(() => chart.setSize(size()));
     resizing.observe(element);
     setPlot(chart);
     return () => {
       resizing.disconnect();
       chart.destroy();
     };
-  }, [theme, measures, isLogarithmic]);
+  }, [theme, measures, isLogarithmic, height]);
   useEffect(() => {
-    const table = ({ samples }: Demo["LoadRun"]): uPlot.AlignedData => [
+    const table = ({ samples }: Demo["LoadRun"], columns: (Measure | undefined)[]): uPlot.AlignedData => [
       samples.map((sample) => sample.at_s),
-      ...measures.map(({ field }) => samples.map((sample) => sample[field])),
+      ...columns.map((measure) => samples.map((sample) => (measure ? sample[measure.field] : null))),
     ];
-    const [times, ...lines] = uPlot.join(MODES.map(({ mode }) => table(comparison[mode])));
-    plot?.setData([times, ...lines, Array.from(times, () => rate ?? null)] as uPlot.AlignedData);
-  }, [plot, measures, rate, comparison]);
+    const lines = MODES.map(({ mode }) => table(comparison[mode], measures));
+    plot?.setData(uPlot.join([table(comparison.queued, [area]), ...lines]));
+  }, [plot, measures, area, comparison]);
+  const describe = (label: string, run: Demo["LoadRun"], { field }: Measure) =>
+    `${label}: ${t("at most", "最高")} ${peak(run, field)}`;
   const peaks = MODES.flatMap(({ mode, name }) =>
-    measures.map((measure) => {
-      const peak = Math.round(Math.max(0, ...comparison[mode].samples.map((sample) => sample[measure.field] ?? 0)));
-      return `${t(...name)} ${measure.name ? t(...measure.name) : ""}: ${t("at most", "最高")} ${peak}`;
-    }),
+    measures.map((measure) =>
+      describe(measure.name ? `${t(...name)} ${t(...measure.name)}` : t(...name), comparison[mode], measure),
+    ),
   );
+  if (area) peaks.unshift(describe(t(...area.name), comparison.queued, area));
   return (
     <figure className="chart">
       <h3>{t(...title)}</h3>
       <div ref={frame} role="img" aria-label={peaks.join("; ")} />
       <figcaption className="row">
+        {area && (
+          <b className="muted">
+            <i className="area" /> {t(...area.name)}
+          </b>
+        )}
         {MODES.map(({ mode, tone, name }) => (
           <b key={mode} className={tone}>
             {t(...name)}
@@ -82,16 +90,18 @@ export function Chart({ title, measures, isLogarithmic = false, rate, comparison
               </span>
             ),
         )}
-        {rate && <b className="good">{t(`Chosen rate: ${rate}`, `设定速率：${rate}`)}</b>}
       </figcaption>
     </figure>
   );
 }
 
+export const peak = ({ samples }: Demo["LoadRun"], field: Measure["field"]) =>
+  Math.round(Math.max(0, ...samples.map((sample) => sample[field] ?? 0)));
+
 const powersOfTen: uPlot.Axis.Splits = (_plot, _axis, min, max) =>
   [0.1, 1, 10, 100, 1_000, 10_000].filter((tick) => min <= tick && tick <= max);
 
-function options(theme: string, measures: Measure[], isLogarithmic: boolean, width: number): uPlot.Options {
+function options(theme: string, measures: Measure[], isLogarithmic: boolean): Omit<uPlot.Options, "width" | "height"> {
   const palette = colours(theme);
   const axis = { stroke: palette.muted, grid: { stroke: palette.line, width: 1 }, ticks: { show: false } };
   const lines = MODES.flatMap(({ tone }) =>
@@ -103,8 +113,6 @@ function options(theme: string, measures: Measure[], isLogarithmic: boolean, wid
     })),
   );
   return {
-    width,
-    height: HEIGHT,
     legend: { show: false },
     cursor: { show: false },
     scales: {
@@ -115,6 +123,6 @@ function options(theme: string, measures: Measure[], isLogarithmic: boolean, wid
       { ...axis, size: 28, values: (_plot, ticks) => ticks.map((tick) => `${tick} s`) },
       { ...axis, size: 60, ...(isLogarithmic && { splits: powersOfTen }) },
     ],
-    series: [{}, ...lines, { stroke: palette.good, points: { show: false } }],
+    series: [{}, { stroke: palette.edge, fill: palette.line, points: { show: false } }, ...lines],
   };
 }

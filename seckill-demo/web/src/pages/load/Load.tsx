@@ -12,22 +12,18 @@ import {
   useText,
 } from "@checkback/ui";
 import { Button, Form } from "antd";
+import { useState } from "react";
 import { operator, visitor } from "../../api/clients";
-import { useEvents, useOrderRate, useSetup } from "../../api/live";
+import { useEvents, useSetup } from "../../api/live";
 import type { Demo } from "../../api/types";
 import { JobFailure } from "../../ui/JobFailure";
-import { Chart, type Measure, MODES } from "./Chart";
+import { Chart, type Measure, MODES, peak } from "./Chart";
 import { OrderRate } from "./OrderRate";
 
-const CHARTS: { title: Text; measures: Measure[]; isLogarithmic?: boolean }[] = [
-  {
-    title: ["Peak and database, per second", "每秒请求峰值与数据库负载"],
-    measures: [
-      { field: "database_purchases", name: ["purchases at the database", "到达数据库的抢购"] },
-      { field: "arrivals", name: ["buyers arriving", "到达的买家"] },
-      { field: "orders", name: ["orders written", "写入的订单"] },
-    ],
-  },
+const ARRIVALS: Required<Measure> = { field: "arrivals", name: ["Buyers who arrive", "到达的买家"] };
+const DATABASE_LOAD: Measure[] = [{ field: "database_purchases" }];
+
+const MORE_CHARTS: { title: Text; measures: Measure[]; isLogarithmic?: boolean }[] = [
   { title: ["Backlog", "积压"], measures: [{ field: "waiting" }] },
   {
     title: ["Response time, ms", "响应时间（毫秒）"],
@@ -53,7 +49,6 @@ export default function Load() {
   const job = useEvents<Demo["Job_of_LoadComparison"]>((stream) => visitor.GET("/demo/load/events", stream));
   const starting = useAction((request: Demo["LoadRequest"]) => operator.POST("/demo/load", { body: request }));
   const suggested = useSetup().data?.suggested_load;
-  const rate = useOrderRate().data?.per_second;
   const running = job.data?.state === "running" && job.data.progress;
   return (
     <Page
@@ -63,50 +58,49 @@ export default function Load() {
         "同一批用户抢购两次：先经过 Redis 和队列，再直连数据库。演示程序未经编译优化，请比较两条曲线，而不是绝对数值。",
       )}
     >
-      <Panel title={t("The crowd", "压测参数")}>
-        <Form
-          key={suggested?.rate}
-          layout="vertical"
-          requiredMark={false}
-          initialValues={suggested}
-          onFinish={starting.run}
-        >
-          <div className="fields">
-            <NumberField name="users" label={t("Buyers", "用户数")} />
-            <NumberField name="rate" label={t("Arrivals per second", "每秒到达人数")} />
-            <NumberField name="units" label={t("Units for sale", "库存")} />
-          </div>
-          <div className="row">
-            <Button type="primary" htmlType="submit" loading={starting.isRunning || Boolean(running)}>
-              {t("Send the crowd", "开始压测")}
-            </Button>
-            <span role="status" className="muted">
-              {running && t(...stage(running))}
-            </span>
-          </div>
-        </Form>
-        <ProblemAlert problem={starting.problem} />
-        <JobFailure error={job.data?.error} />
-      </Panel>
-      <OrderRate />
+      <div className="two-columns">
+        <Panel title={t("The crowd", "压测参数")}>
+          <Form
+            key={suggested?.rate}
+            layout="vertical"
+            requiredMark={false}
+            initialValues={suggested}
+            onFinish={starting.run}
+          >
+            <div className="fields">
+              <NumberField name="users" label={t("Buyers", "用户数")} />
+              <NumberField name="rate" label={t("Arrivals per second", "每秒到达人数")} />
+              <NumberField name="units" label={t("Units for sale", "库存")} />
+            </div>
+            <div className="row">
+              <Button type="primary" htmlType="submit" loading={starting.isRunning || Boolean(running)}>
+                {t("Send the crowd", "开始压测")}
+              </Button>
+              <span role="status" className="muted">
+                {running && t(...stage(running))}
+              </span>
+            </div>
+          </Form>
+          <ProblemAlert problem={starting.problem} />
+          <JobFailure error={job.data?.error} />
+        </Panel>
+        <OrderRate />
+      </div>
       <LivePanel title={t("Second by second", "逐秒数据")} of={job}>
         {({ state, progress }) => {
           if (state === "idle")
             return <p className="empty">{t("Send the crowd to see the charts.", "开始压测后，这里会显示图表。")}</p>;
-          const charts = CHARTS.map((chart, index) => (
-            <Chart key={chart.title[0]} {...chart} rate={index === 0 ? rate : null} comparison={progress} />
-          ));
           return (
             <>
               {state === "done" && <b>{t(...conclusion(progress))}</b>}
-              <div className="two-columns">{charts.slice(0, 2)}</div>
-              <div className="thirds">{charts.slice(2)}</div>
-              <p className="muted">
-                {t(
-                  "The backlog counts the purchases that the database has not processed yet. With the queue their buyers have their response already. Without it their requests hang.",
-                  "积压指数据库尚未处理的买家数。有队列时他们已经得到答复；没有队列时，请求只能一直挂起。",
-                )}
-              </p>
+              <Chart
+                title={["Purchases that reach the database, per second", "每秒到达数据库的抢购"]}
+                measures={DATABASE_LOAD}
+                area={ARRIVALS}
+                height={260}
+                comparison={progress}
+              />
+              <MoreCharts comparison={progress} />
             </>
           );
         }}
@@ -116,18 +110,38 @@ export default function Load() {
   );
 }
 
+/** The charts exist only while they are shown, because a hidden chart has no width. */
+function MoreCharts({ comparison }: { comparison: Demo["LoadComparison"] }) {
+  const t = useText();
+  const [isOpen, setOpen] = useState(false);
+  return (
+    <details className="more-charts" onToggle={(event) => setOpen(event.currentTarget.open)}>
+      <summary>{t("More charts", "更多图表")}</summary>
+      <div className="two-columns">
+        {isOpen && MORE_CHARTS.map((chart) => <Chart key={chart.title[0]} {...chart} comparison={comparison} />)}
+      </div>
+      <p className="muted">
+        {t(
+          "The backlog counts the purchases that the database has not processed yet. With the queue their buyers have their response already. Without it their requests hang.",
+          "积压指数据库尚未处理的买家数。有队列时他们已经得到答复；没有队列时，请求只能一直挂起。",
+        )}
+      </p>
+    </details>
+  );
+}
+
 function stage({ queued }: Demo["LoadComparison"]): Text {
   if (queued.samples.length === 0) return ["The buyers solve their proofs of work…", "用户正在完成工作量证明…"];
   return queued.totals ? ["Now straight to the database…", "正在直连数据库…"] : ["With the queue…", "正在经过队列…"];
 }
 
 function conclusion({ queued, direct }: Demo["LoadComparison"]): Text {
-  const peak = ({ samples }: Demo["LoadRun"]) =>
-    Math.round(Math.max(0, ...samples.map((sample) => sample.database_purchases)));
+  const withQueue = peak(queued, "database_purchases");
+  const withoutQueue = peak(direct, "database_purchases");
   const p99 = ({ totals }: Demo["LoadRun"]) => duration(totals?.responses.p99_ms ?? 0);
   return [
-    `With the queue, the load on the database peaked at ${peak(queued)} purchases a second instead of ${peak(direct)}, and 99 % of the buyers had a response within ${p99(queued)} instead of ${p99(direct)}.`,
-    `经过队列时，数据库的峰值负载为每秒 ${peak(queued)} 次抢购（直连为 ${peak(direct)} 次），99% 的买家在 ${p99(queued)} 内得到响应（直连为 ${p99(direct)}）。`,
+    `With the queue, the load on the database peaked at ${withQueue} purchases a second instead of ${withoutQueue}, and 99 % of the buyers had a response within ${p99(queued)} instead of ${p99(direct)}.`,
+    `经过队列时，数据库的峰值负载为每秒 ${withQueue} 次抢购（直连为 ${withoutQueue} 次），99% 的买家在 ${p99(queued)} 内得到响应（直连为 ${p99(direct)}）。`,
   ];
 }
 

@@ -1,8 +1,21 @@
-// Follows one order through the crash that gives the replay its name.
-import { Panel, Rows, type Text, useText } from "@checkback/ui";
+// Follows one order through the crash that gives the replay its name, with the usual code and with Checkback.
+import { type Column, Panel, Rows, type Text, useText } from "@checkback/ui";
 import type { Demo } from "../../api/types";
+import { Audit, auditOf, type Row } from "./Results";
 
 type Step = { afterMs?: number; name: Text; text: Text };
+
+/** The crash point of this story. */
+const POINT = "between commit and send";
+
+/** The usual code sends nothing before the crash, so no server has the time of a step. */
+const USUAL_STEPS: Step[] = [
+  { name: ["Commit", "提交"], text: ["The database commits the payment.", "数据库提交支付。"] },
+  {
+    name: ["Crash", "崩溃"],
+    text: ["The order service dies before it sends the event PAID.", "订单服务在发送 PAID 事件之前崩溃。"],
+  },
+];
 
 /** The crash point lies after the commit. Neither the database nor the broker has the time of these two steps. */
 const UNTIMED_STEPS: Step[] = [
@@ -38,7 +51,7 @@ function stepsOf({ after_ms: afterMs, stage, detail }: Demo["OrderStep"]): Step[
   if (detail === "committed") {
     return [
       step(
-        ["OP record", "OP 记录"],
+        ["Verdict (OP record)", "事务结果（OP 记录）"],
         ["The broker records the commit, and publishes the event.", "消息代理记录提交结果，并发布事件。"],
       ),
     ];
@@ -54,25 +67,56 @@ function stepsOf({ after_ms: afterMs, stage, detail }: Demo["OrderStep"]): Step[
   return [];
 }
 
-export function Story({ story }: { story: Demo["OrderStep"][] }) {
+export function Story({ story, rows }: { story: Demo["OrderStep"][]; rows: Row[] }) {
   const t = useText();
+  const row = rows.find(({ point }) => point === POINT);
   return (
-    <Panel title={t("One order", "一笔订单的经过")}>
-      <p>
-        {t(
-          "The usual code commits the payment, and dies before it sends the event. The order is paid, and the red packet service never hears of it. With Checkback, the same crash only delays the packet:",
-          "常见的代码提交了支付，却在发送事件之前崩溃。订单已支付，红包服务却永远不会知道。使用 Checkback，同样的崩溃只会让红包晚到一会儿：",
+    <div className="two-columns">
+      <Timeline
+        title={t("One order with the usual code", "一笔订单：常见的代码")}
+        audit={row && auditOf(row, "commit_then_send")}
+        steps={USUAL_STEPS}
+        note={t(
+          "Nothing follows. The order is paid, and the red packet service never hears of it.",
+          "之后什么都不会发生。订单已支付，红包服务却永远不会知道。",
         )}
-      </p>
-      <Rows
-        rows={story.flatMap(stepsOf).map((step, place) => ({ ...step, place }))}
-        id={({ place }) => String(place)}
-        columns={[
-          [t("After", "经过时间"), ({ afterMs }) => (afterMs === undefined ? "" : `${afterMs} ms`), "right"],
-          [t("Step", "步骤"), ({ name }) => <b>{t(...name)}</b>],
-          [t("What happens", "发生了什么"), ({ text }) => t(...text)],
-        ]}
       />
+      <Timeline
+        title={t("One order with Checkback", "一笔订单：使用 Checkback")}
+        audit={row && auditOf(row, "transactional")}
+        steps={story.flatMap(stepsOf)}
+        note={t(
+          "The same crash only delays the packet. The replay shortens the wait for the checkback to 1 s. The default is 6 s.",
+          "同样的崩溃只会让红包晚到一会儿。回放把回查前的等待缩短为 1 秒，默认是 6 秒。",
+        )}
+      />
+    </div>
+  );
+}
+
+interface TimelineProps {
+  title: string;
+  audit?: Demo["RedPacketAudit"] | null;
+  steps: Step[];
+  note: string;
+}
+
+function Timeline({ title, audit, steps, note }: TimelineProps) {
+  const t = useText();
+  const time: Column<Step> = [
+    t("After", "经过时间"),
+    ({ afterMs }) => afterMs !== undefined && <span className="unbroken">{afterMs} ms</span>,
+    "right",
+  ];
+  const columns: Column<Step>[] = [
+    [t("Step", "步骤"), ({ name }) => <b>{t(...name)}</b>],
+    [t("What happens", "发生了什么"), ({ text }) => t(...text)],
+  ];
+  const hasTimes = steps.some(({ afterMs }) => afterMs !== undefined);
+  return (
+    <Panel title={title} extra={audit && <Audit audit={audit} />}>
+      <Rows rows={steps} id={(step) => String(steps.indexOf(step))} columns={hasTimes ? [time, ...columns] : columns} />
+      <p>{note}</p>
     </Panel>
   );
 }

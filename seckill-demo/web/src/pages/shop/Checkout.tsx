@@ -3,7 +3,7 @@ import { Button, Form, InputNumber, Select } from "antd";
 import { useState } from "react";
 import { Redirect } from "wouter";
 import { buyer } from "../../api/clients";
-import { usePolled, useProducts } from "../../api/live";
+import { usePolled, useProducts, useSetup } from "../../api/live";
 import type { Orders } from "../../api/types";
 import { useFormat } from "../../ui/format";
 import { Picture } from "./Picture";
@@ -44,6 +44,7 @@ function Basket({ user, product: { id, price_minor, currency } }: { user: string
   const coupons =
     usePolled(["coupons", user], () => buyer(user).GET("/coupons")).data?.filter((one) => one.currency === currency) ??
     [];
+  const minimum = useSetup().data?.minimum_charge_minor ?? 0;
   const placing = useAction(async () => {
     // The same basket has the same key, so that a second press after a lost response makes no second order.
     const header = { "idempotency-key": `${basket}-${quantity}-${coupon?.id.slice(-12) ?? ""}` };
@@ -52,7 +53,8 @@ function Basket({ user, product: { id, price_minor, currency } }: { user: string
   });
   if (placing.result) return <Redirect to={`/shop/orders/${placing.result.id}`} />;
   const choices = coupons.map((one) => ({ value: one.id, label: `− ${money(one.amount_minor, currency)}` }));
-  const total = Math.max(0, quantity * price_minor - (coupon?.amount_minor ?? 0));
+  const rest = quantity * price_minor - (coupon?.amount_minor ?? 0);
+  const total = rest <= 0 ? 0 : Math.max(rest, Math.min(minimum, quantity * price_minor));
   return (
     <Form layout="vertical" className="stack" onFinish={placing.run}>
       <div className="fields">

@@ -1,5 +1,6 @@
 import { Action, LivePanel, Page, Panel, Rows, StatList, useText } from "@checkback/ui";
 import { Steps } from "antd";
+import { useState } from "react";
 import { buyer, operator } from "../../api/clients";
 import { usePolled } from "../../api/live";
 import type { Orders } from "../../api/types";
@@ -10,11 +11,16 @@ import { Payment } from "./Payment";
 import { RedPacket } from "./RedPacket";
 import { useUser } from "./user";
 
+function scrollToTimeline(element: HTMLElement | null) {
+  element?.scrollIntoView();
+}
+
 export function Order({ id }: { id: string }) {
   const t = useText();
   const [user] = useUser();
   const live = usePolled(["order", user, id], () => buyer(user).GET("/orders/{id}", { params: { path: { id } } }));
   const order = live.data;
+  const [showsCrash, setShowsCrash] = useState(false);
   const { data: payments = [] } = usePolled(["payments", user, id], () =>
     buyer(user).GET("/orders/{id}/payments", { params: { path: { id } } }),
   );
@@ -36,7 +42,7 @@ export function Order({ id }: { id: string }) {
             </>
           )}
         </LivePanel>
-        {order?.state === "created" && <Payment order={order} payments={payments} />}
+        {order?.state === "created" && <Payment order={order} payments={payments} onAttempt={setShowsCrash} />}
         {order?.paid_ms && order.amount_minor > 0 && <RedPacket order={id} />}
         {order?.shipped_ms && !order.returned_ms && (order.returning_ms || order.refunded_ms) && (
           <Panel title={t("Warehouse (you act as the operator)", "仓库（你现在是运营人员）")}>
@@ -46,8 +52,12 @@ export function Order({ id }: { id: string }) {
           </Panel>
         )}
       </div>
-      {order?.paid_ms && <Timeline order={id} />}
-      {order?.paid_ms && <Texts order={order} />}
+      {order?.paid_ms && (
+        <div className="stack after-payment" ref={showsCrash ? scrollToTimeline : undefined}>
+          <Timeline order={id} />
+          <Texts order={order} />
+        </div>
+      )}
     </Page>
   );
 }
@@ -86,6 +96,11 @@ function RefundNote({ payment }: { payment: Orders["Payment"] }) {
   const refunded = money(payment.refunded_minor, payment.currency);
   if (state === "refund_failed") {
     return <p>{t("The refund has failed. The shop’s staff will try again.", "退款失败，商城工作人员将重试。")}</p>;
+  }
+  if (state === "unmatched") {
+    return (
+      <p>{t(`The shop’s staff will review a charge of ${amount}.`, `商城工作人员将核对一笔 ${amount} 的扣款。`)}</p>
+    );
   }
   if (state === "paid" && payment.refunded_minor > 0)
     return <p>{t(`You have ${refunded} back.`, `已退回 ${refunded}。`)}</p>;

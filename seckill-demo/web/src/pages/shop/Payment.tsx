@@ -72,15 +72,18 @@ const SCENARIOS = {
 interface Props {
   order: Orders["Order"];
   payments: Orders["Payment"][];
+  /** Reports each attempt to pay, and whether the order service will die during it. */
+  onAttempt: (willCrash: boolean) => void;
 }
 
-export function Payment({ order, payments }: Props) {
+export function Payment({ order, payments, onAttempt }: Props) {
   const t = useText();
   const { money } = useFormat();
   const { data: setup } = useSetup();
   const [scenario, setScenario] = useState<keyof typeof SCENARIOS>("works");
   const paying = useAction(async () => {
     const { plan = {}, method = "pm_card_visa" }: Scenario = SCENARIOS[scenario];
+    onAttempt(scenario === "crashes");
     await operator.PUT("/gateway/faults", { body: plan });
     if (scenario === "crashes") await operator.POST("/demo/crash-point");
     const request = { params: { path: { id: order.id } }, body: { method, return_url: location.href } };
