@@ -213,8 +213,8 @@ dist_build := cargo build --profile dist --workspace --features $(all_databases)
 benchmark := $(firstword $(ARGS))
 
 bench: $(if $(filter inbox,$(benchmark)),servers) ## Measures the broker; ARGS chooses another benchmark of performance.md
-	@$(require) cargo cc $(if $(filter expiry languages names txn,$(benchmark)),$(databases))
-	$(if $(filter apache cluster languages names txn,$(benchmark)),$(MAKE) -C $(clients) bench-$(benchmark))
+	@$(require) cargo cc $(if $(filter expiry languages multi-broker txn,$(benchmark)),$(databases))
+	$(if $(filter apache cluster languages multi-broker txn,$(benchmark)),$(MAKE) -C $(clients) bench-$(benchmark))
 	$(dist_build) --bin mq --bin mq-lab
 	BUILT_PROGRAMS=$(CURDIR)/target/dist target/dist/mq-lab bench $(or $(ARGS),apache --ours-only --runs 1 --warmup 1)
 

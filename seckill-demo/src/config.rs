@@ -111,7 +111,7 @@ pub enum PrepareCommand {
         #[arg(long)]
         orders_per_second: Option<u32>,
     },
-    /// Add the demo's products to the catalogue, unless it has them.
+    /// Add the demo's products to the shop, unless it has them.
     Products {
         /// The address of the order service.
         #[arg(long, default_value = "127.0.0.1:8091")]

@@ -1,4 +1,4 @@
-//! The messages of the topic `ORDER_CHANGES`: rows of the two tables that were written or deleted. Knows no database.
+//! The messages of the topic `ORDER_CHANGES`: rows of the two tables that were written or deleted.
 
 use std::collections::BTreeMap;
 

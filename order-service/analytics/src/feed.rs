@@ -1,6 +1,6 @@
-//! The change feed publishes one full copy of the orders' tables, and then every change after its saved position. Knows
-//! no particular database. It reads the analytics store's progress to tell how complete the store is, and publishes
-//! another full copy if the store has missed a message.
+//! The change feed publishes one full copy of the orders' tables, and then every change after its saved position. The
+//! code for each database is in `sources`. It reads the analytics store's progress to tell how complete the store is,
+//! and publishes another full copy if the store has missed a message.
 
 use std::convert::Infallible;
 use std::future::Future;

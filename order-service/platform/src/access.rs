@@ -1,5 +1,4 @@
-//! Proves who sends a request. Users have a signed session, and operators and services have the admin token. Knows no
-//! passwords and no tables.
+//! Proves who sends a request. Users have a signed session, and operators and services have the admin token.
 //!
 //! ```text
 //! session = "{user}.{expiry in Unix seconds}." + signature of both

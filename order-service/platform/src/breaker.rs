@@ -1,5 +1,5 @@
 //! A circuit breaker: a third party that has failed several times in a row is not called for a while. Then one call probes
-//! whether it works again. Knows no HTTP.
+//! whether it works again.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

@@ -1,5 +1,4 @@
 //! Opens a service's database: durable settings, tables, and transactions that take the write lock at their start.
-//! Knows no business rules.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;

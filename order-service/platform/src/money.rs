@@ -1,4 +1,4 @@
-//! Amounts in i64 minor units with a currency. Every sum is checked. Knows no orders.
+//! Amounts in i64 minor units with a currency. Every sum is checked.
 
 use thiserror::Error;
 

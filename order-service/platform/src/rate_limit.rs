@@ -1,4 +1,4 @@
-//! Limits the rate of requests for each key, such as a user or an address. Knows no HTTP.
+//! Limits the rate of requests for each key, such as a user or an address.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -102,7 +102,7 @@ pub mod sale {
 #[serde(deny_unknown_fields)]
 pub struct NewSale {
     pub id: String,
-    /// The product's id in the catalogue. The sale has a price of its own.
+    /// The product's id. The sale has a price of its own.
     pub product: String,
     pub unit_price_minor: i64,
     /// Default: the product's currency.

@@ -1,12 +1,12 @@
 //! Brings a service's tables to the version that the program needs. If they have it, it only reads, so a service can run as a
-//! user without CREATE. Knows no service's tables.
+//! user without CREATE.
 
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, Statement};
 
 use crate::database::{self, DatabaseFault};
 
 /// One row for each migration that has run.
-const CREATE_HISTORY: &str = "CREATE TABLE IF NOT EXISTS shop_migrations (
+const CREATE_MIGRATIONS_TABLE: &str = "CREATE TABLE IF NOT EXISTS shop_migrations (
     service VARCHAR(64) NOT NULL,
     version BIGINT      NOT NULL,
     PRIMARY KEY (service, version)
@@ -51,8 +51,8 @@ impl Schema {
     async fn run_pending(&self, db: &DatabaseConnection) -> Result<(), DbErr> {
         let current = match self.version(db).await {
             Ok(version) => version,
-            // The history is probably missing. Any other cause makes the creation fail, too.
-            Err(_) => self.create_history(db).await?,
+            // The table of migrations is probably missing. Any other cause makes the creation fail, too.
+            Err(_) => self.create_migrations_table(db).await?,
         };
         for (index, migration) in self.migrations.iter().enumerate().skip(current) {
             self.apply(db, index + 1, migration).await?;
@@ -68,13 +68,13 @@ impl Schema {
     }
 
     /// Returns the version, which another instance may have raised already.
-    async fn create_history(&self, db: &DatabaseConnection) -> Result<usize, DbErr> {
+    async fn create_migrations_table(&self, db: &DatabaseConnection) -> Result<usize, DbErr> {
         // On PostgreSQL this fails if another instance creates the table at the same moment.
-        let failure = db.execute_unprepared(CREATE_HISTORY).await.err();
+        let failure = db.execute_unprepared(CREATE_MIGRATIONS_TABLE).await.err();
         self.version(db).await.map_err(|unreadable| failure.unwrap_or(unreadable))
     }
 
-    /// The uncommitted row of the history is the lock: another instance waits for it, and then finds its key taken.
+    /// The uncommitted row in `shop_migrations` is the lock: another instance waits for it, and then finds its key taken.
     async fn apply(&self, db: &DatabaseConnection, version: usize, migration: &Migration) -> Result<(), DbErr> {
         let tx = database::begin(db).await?;
         let record = format!("INSERT INTO shop_migrations (service, version) VALUES ('{}', {version})", self.service);

@@ -1,5 +1,4 @@
-//! Signatures of sessions and of requests to partners: HMAC-SHA256 over a timestamp, a nonce and a body. Knows no HTTP and no
-//! tables.
+//! Signatures of sessions and of requests to partners: HMAC-SHA256 over a timestamp, a nonce and a body.
 //!
 //! ```text
 //! signed text = "{timestamp seconds}.{nonce}." + raw body        signature = "v1=" + hex(HMAC-SHA256(secret, text))

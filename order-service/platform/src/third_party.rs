@@ -1,5 +1,5 @@
 //! Calls the HTTP interface of the carrier or of the provider of texts. Requests are signed, and each has a
-//! timeout. Knows no orders.
+//! timeout.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Warehouse and shipping: packs paid orders and hands their parcels to a carrier. A slow or dead carrier delays nothing but
-//! parcels. Knows no tables of order-service.
+//! parcels. It never reads order-service's tables.
 
 mod dispatcher;
 pub mod shipments;

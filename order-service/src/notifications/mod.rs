@@ -1,5 +1,5 @@
 //! Notifies buyers by SMS and push message that their order is paid, shipped or refunded. A provider that is slow or down delays
-//! only these texts. Knows no tables of other services.
+//! only these texts. It never reads the tables of other services.
 
 pub mod sender;
 pub mod texts;

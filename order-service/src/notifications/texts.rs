@@ -1,4 +1,4 @@
-//! The texts that buyers get. Knows no provider and no tables.
+//! The texts that buyers get.
 
 use shop_platform::events::{OrderPaid, OrderRefund, OrderShipped};
 use shop_platform::money;

@@ -1,5 +1,5 @@
 //! The course of a flash sale: when it opens and ends, and what operators change meanwhile. The database only records the
-//! desired state. The service that runs the gate reads it here and follows. Knows no gate.
+//! desired state. The service that runs the gate reads it here and follows.
 //!
 //! A gate never goes back to an older revision or epoch, so it must not follow a change that a failover loses. All transactions
 //! here therefore use the producer, which waits for the standby.

@@ -21,7 +21,7 @@ pub enum OrderError {
     AmbiguousNumber(String, String),
     #[error("{0}")]
     InvalidItems(String),
-    #[error("the catalogue has no product {0:?}: see GET /products")]
+    #[error("there is no product {0:?}: see GET /products")]
     UnknownProduct(String),
     #[error("product {product:?} has fewer than {quantity} units left: see GET /products")]
     SoldOut { product: String, quantity: i64 },

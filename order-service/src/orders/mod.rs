@@ -1,8 +1,7 @@
-//! The order service: catalogue, stock, logins, orders and their payments, coupons, and the orders of flash sales. `workflow` says
+//! The order service: products, stock, logins, orders and their payments, coupons, and the orders of flash sales. `workflow` says
 //! which state an order may go to. `routes` only translates requests.
 
 mod campaigns;
-pub mod catalogue;
 mod closer;
 mod context;
 mod coupons;
@@ -15,6 +14,7 @@ mod payment_rows;
 mod payments;
 pub mod placement;
 mod problems;
+pub mod products;
 pub mod purchases;
 pub mod reader;
 pub mod reconciliation;

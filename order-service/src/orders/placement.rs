@@ -1,4 +1,4 @@
-//! Places orders, once per idempotency key. The buyer names products and numbers, and the prices come from the catalogue. An
+//! Places orders, once per idempotency key. The buyer names products and numbers, and the prices come from the database. An
 //! order that a coupon covers completely is paid at once.
 
 use std::collections::HashSet;
@@ -13,9 +13,9 @@ use shop_platform::publisher::PublishError;
 use shop_platform::{database, gateway, money};
 use uuid::Uuid;
 
-use super::catalogue::Catalogue;
 use super::context::OrderContext;
 use super::error::OrderError;
+use super::products::Products;
 use super::reader::Order;
 use super::tables::{OrderState, idempotency_key, order, order_item};
 use super::{coupons, messages, stock};
@@ -39,7 +39,7 @@ pub struct NewOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewItem {
-    /// The product's id in the catalogue.
+    /// The product's id.
     pub product: String,
     #[serde(default = "one")]
     pub quantity: i64,
@@ -136,7 +136,7 @@ async fn try_place(context: &OrderContext, user_id: &str, key: &str, new: &NewOr
 }
 
 async fn price(context: &OrderContext, user_id: &str, new: &NewOrder) -> Result<Order, OrderError> {
-    let products = Catalogue::new(context.db.clone()).find(new.items.iter().map(|item| item.product.as_str())).await?;
+    let products = Products::new(context.db.clone()).find(new.items.iter().map(|item| item.product.as_str())).await?;
     let mut items = Vec::with_capacity(new.items.len());
     let mut currency = None;
     for NewItem { product, quantity } in &new.items {

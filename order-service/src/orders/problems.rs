@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use shop_platform::http::Problem;
 
-use super::catalogue::ProductError;
+use super::products::ProductError;
 use super::sales::SaleError;
 use super::users::LoginError;
 

@@ -24,11 +24,11 @@ use shop_platform::sales::{
 };
 
 use super::campaigns::CampaignStore;
-use super::catalogue::{Catalogue, NewProduct};
 use super::context::OrderContext;
 use super::pagination::{self, OrderFilter, Page, PageCursor, RefundFilter};
 use super::payments::{self, PaymentRequest, PaymentResponse};
 use super::placement::{self, NewOrder};
+use super::products::{NewProduct, Products};
 use super::reader::{self, Order};
 use super::reconciliation::{self, ReconciliationReport};
 use super::sales::SaleStore;
@@ -60,7 +60,7 @@ pub struct AppStateInner {
     pub(super) orders: OrderContext,
     pub(super) access: Arc<AccessControl>,
     pub(super) users: UserStore,
-    pub(super) catalogue: Catalogue,
+    pub(super) products: Products,
     pub(super) sales: SaleStore,
     pub(super) campaigns: CampaignStore,
     /// Queries the brokers about messages.
@@ -125,11 +125,11 @@ async fn log_in(
 }
 
 async fn products(State(app): State<AppState>) -> Reply<Vec<product::Model>> {
-    Ok(Json(app.catalogue.list().await?))
+    Ok(Json(app.products.list().await?))
 }
 
 async fn read_product(State(app): State<AppState>, Path(id): Path<String>) -> Reply<product::Model> {
-    Ok(Json(app.catalogue.get(&id).await?))
+    Ok(Json(app.products.get(&id).await?))
 }
 
 async fn put_product(
@@ -138,7 +138,7 @@ async fn put_product(
     Path(id): Path<String>,
     JsonBody(new): JsonBody<NewProduct>,
 ) -> Reply<product::Model> {
-    Ok(Json(app.catalogue.put(&id, new).await?))
+    Ok(Json(app.products.put(&id, new).await?))
 }
 
 async fn coupons(State(app): State<AppState>, SessionUser(user): SessionUser) -> Reply<Vec<coupon::Model>> {

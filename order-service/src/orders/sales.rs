@@ -1,5 +1,5 @@
 //! Flash sales in order-service's database, which decides how many units are left. The gate in front of a sale is
-//! built from it and never overrules it. Knows neither Redis nor the queue.
+//! built from it and never overrules it.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ use shop_platform::{access, database};
 use thiserror::Error;
 use txn_sdk::{CommitError, TxnError};
 
-use super::catalogue::Catalogue;
 use super::error::OrderError;
+use super::products::Products;
 use super::reader::Order;
 use super::tables::sale::{ActiveModel, Column, Entity, Model};
 use super::tables::{OrderState, order, purchase};
@@ -38,7 +38,7 @@ pub enum SaleError {
     Id,
     #[error("sale {0} exists with other terms")]
     Exists(String),
-    #[error("the catalogue has no product {0:?}: add it with PUT /products/{{id}}")]
+    #[error("there is no product {0:?}: add it with PUT /products/{{id}}")]
     Product(String),
     #[error("no sale {0}")]
     Unknown(String),
@@ -113,7 +113,7 @@ impl SaleStore {
         }
         let now_ms = self.clock.now_ms();
         campaigns::check_times(new, now_ms)?;
-        let products = Catalogue::new(self.db.clone()).find([new.product.as_str()].into_iter()).await?;
+        let products = Products::new(self.db.clone()).find([new.product.as_str()].into_iter()).await?;
         let product = products.get(&new.product).ok_or_else(|| SaleError::Product(new.product.clone()))?;
         if campaigns::count_running(&self.db, now_ms).await? >= MAX_SALES {
             return Err(SaleError::TooMany);

@@ -10,8 +10,8 @@ use shop_platform::sales::PURCHASES_GROUP;
 use shop_platform::service::{Service, ServiceContext};
 
 use super::campaigns::CampaignStore;
-use super::catalogue::Catalogue;
 use super::context::OrderContext;
+use super::products::Products;
 use super::routes::{self, AppState, AppStateInner};
 use super::sales::SaleStore;
 use super::users::{PresetUser, UserStore};
@@ -56,7 +56,7 @@ pub async fn open(context: ServiceContext, options: OrderServiceOptions) -> anyh
     let shared = AppStateInner {
         access,
         users,
-        catalogue: Catalogue::new(db.clone()),
+        products: Products::new(db.clone()),
         sales: SaleStore::new(db.clone(), clock.clone()),
         campaigns: CampaignStore { db: db.clone(), txn: txn.clone(), clock: clock.clone() },
         admin: mq_admin::Admin::with_client(txn.producer().client().clone()),

@@ -1,4 +1,4 @@
-//! The stock of the catalogue's products. Orders and flash sales take their units from it.
+//! The stock of the products. Orders and flash sales take their units from it.
 //!
 //! A product's row counts the units that are taken. The state of an order says whether its units are held or sold, so a
 //! payment deducts them without a lock on that row.
@@ -18,8 +18,8 @@ use sea_orm::{
 use serde::{Deserialize, Serialize};
 use shop_platform::{database, money};
 
-use super::catalogue;
 use super::error::OrderError;
+use super::products;
 use super::reader::Order;
 use super::tables::product::{Column, Entity};
 use super::tables::{OrderState, order, order_item, sale};
@@ -108,7 +108,7 @@ fn units_by_product(orders: &[Order]) -> BTreeMap<String, i64> {
 /// Counts the stock of the listed products at one moment. It scans the orders, so it is for operators.
 pub(super) async fn count(db: &DatabaseConnection) -> Result<Vec<ProductStock>, DbErr> {
     let snapshot = database::snapshot(db).await?;
-    let products = catalogue::listed().all(&snapshot).await?;
+    let products = products::listed().all(&snapshot).await?;
     let held: Vec<(String, i64)> = held_units(db).into_tuple().all(&snapshot).await?;
     let sales = sale::Entity::find().filter(sale::Column::HoldsStock.eq(true)).all(&snapshot).await?;
     snapshot.rollback().await?;

@@ -1,5 +1,5 @@
 //! Authenticates the gateway's webhooks. A webhook only names a payment, whose state the shop then reads from the gateway. So a
-//! webhook that is repeated, replayed or late does no harm. Knows no payments.
+//! webhook that is repeated, replayed or late does no harm.
 
 use aide::OperationInput;
 use axum::extract::{FromRequest, Request};

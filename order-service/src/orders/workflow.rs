@@ -1,5 +1,5 @@
 //! The states of an order, and the steps between them. A step is one conditional update. If two steps race, the database lets
-//! one of them win. Knows no payments, stock or queue.
+//! one of them win.
 
 use sea_orm::sea_query::Expr;
 use sea_orm::{ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, UpdateMany};

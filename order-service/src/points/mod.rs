@@ -1,5 +1,5 @@
-//! Counts the points that users earn by paying, and lose by a refund. Runs as a process with a database of its own, and knows
-//! no tables of other services.
+//! Counts the points that users earn by paying, and lose by a refund. It runs as a process with a database of its own,
+//! and never reads the tables of other services.
 
 pub mod ledger;
 

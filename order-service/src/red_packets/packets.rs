@@ -1,5 +1,5 @@
 //! The table of red packets. A packet begins with the payment of an order, and ends when it expires or the order is refunded.
-//! Then its rest returns to the shop. Knows no wallets.
+//! Then its rest returns to the shop.
 
 use schemars::JsonSchema;
 use sea_orm::entity::prelude::*;

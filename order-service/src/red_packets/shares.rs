@@ -1,4 +1,4 @@
-//! Divides the money of a red packet at random. Pure; knows no packets and no friends.
+//! Divides the money of a red packet at random.
 
 use rand::RngExt;
 use rand::seq::index;

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::block_in_place;
 use uuid::Uuid;
 
-use crate::support::{DatabaseEngine, EmptyDatabase, context, fill_catalogue, free_address, on_servers};
+use crate::support::{DatabaseEngine, EmptyDatabase, add_products, context, free_address, on_servers};
 
 const KEY: &str = "a key of more than sixteen bytes";
 const RIGHTS: &str = "SELECT, INSERT, UPDATE, DELETE";
@@ -68,7 +68,7 @@ impl ShopDatabase {
     async fn migrate(&self) {
         let status = program(&self.server.url(Some("shop"))).args(["migrate", "orders"]).status().await.unwrap();
         assert!(status.success());
-        fill_catalogue(&self.owner).await;
+        add_products(&self.owner).await;
     }
 
     async fn set_read_only(&self, value: &str) {

@@ -28,7 +28,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use txn_sdk::PublishMode;
 use uuid::Uuid;
 
-use crate::support::{DatabaseEngine, EmptyDatabase, access, context, fill_catalogue};
+use crate::support::{DatabaseEngine, EmptyDatabase, access, add_products, context};
 
 pub(crate) const ADMIN: &str = "admin";
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -176,7 +176,7 @@ impl ShopServices {
             reads.fetch_add(query.statement.sql.contains(r#"FROM "payments""#).into(), Ordering::Relaxed);
         });
         let orders = service::open(counted, options).await.unwrap();
-        fill_catalogue(&orders_db).await;
+        add_products(&orders_db).await;
         tokio::spawn(orders.run(listener.into(), shutdown.clone()));
 
         let (listener, packets_url) = listen().await;

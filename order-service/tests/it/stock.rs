@@ -1,6 +1,6 @@
 //! The database decides how many units of a sale are left.
 
-use order_service::orders::catalogue::{Catalogue, NewProduct};
+use order_service::orders::products::{NewProduct, Products};
 use order_service::orders::purchases;
 use order_service::orders::sales::{SaleError, SaleStore, plan_gate};
 use sea_orm::DatabaseConnection;
@@ -128,7 +128,7 @@ async fn request_without_a_currency_gets_that_of_its_product() {
         assert_eq!(sales.create(&NewSale { product: "cup".into(), ..sale(3, 1) }).await.unwrap().currency, "USD");
     }
     let edited = NewProduct { name: "A cup".into(), price_minor: 800, currency: None, total_units: 5 };
-    assert_eq!(Catalogue::new(database.db.clone()).put("cup", edited).await.unwrap().currency, "USD");
+    assert_eq!(Products::new(database.db.clone()).put("cup", edited).await.unwrap().currency, "USD");
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
-use order_service::orders::catalogue::{Catalogue, NewProduct};
+use order_service::orders::products::{NewProduct, Products};
 use order_service::schemas;
 use sea_orm::{ConnectionTrait, Database, DatabaseConnection};
 use serde::Serialize;
@@ -146,14 +146,14 @@ impl TestDatabase {
         let empty = EmptyDatabase::new(engine).await;
         let db = empty.connect().await;
         schemas::ORDERS.migrate(&db).await.unwrap();
-        fill_catalogue(&db).await;
+        add_products(&db).await;
         TestDatabase { db, _database: empty }
     }
 }
 
-/// Fills the catalogue: a book for 1,000, a phone for 99,900, a sticker for 40 and a cup in dollars.
-pub(crate) async fn fill_catalogue(db: &DatabaseConnection) {
-    let catalogue = Catalogue::new(db.clone());
+/// Adds the products: a book for 1,000, a phone for 99,900, a sticker for 40 and a cup in dollars.
+pub(crate) async fn add_products(db: &DatabaseConnection) {
+    let products = Products::new(db.clone());
     for (id, price_minor, currency) in
         [("book", 1_000, "CNY"), ("phone", 99_900, "CNY"), ("sticker", 40, "CNY"), ("cup", 700, "USD")]
     {
@@ -163,7 +163,7 @@ pub(crate) async fn fill_catalogue(db: &DatabaseConnection) {
             currency: Some(currency.into()),
             total_units: 1_000_000,
         };
-        catalogue.put(id, new).await.unwrap();
+        products.put(id, new).await.unwrap();
     }
 }
 

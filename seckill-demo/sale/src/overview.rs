@@ -42,7 +42,7 @@ pub enum SaleState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SaleOverview {
     pub id: String,
-    /// The product's id in the catalogue.
+    /// The product's id.
     pub product: String,
     pub unit_price_minor: i64,
     pub currency: String,

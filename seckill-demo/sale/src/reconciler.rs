@@ -1,6 +1,6 @@
 //! Reconciles the gate of each sale with the database and the clock: opens and ends sales, adds units, rebuilds a gate
 //! that Redis has lost, and releases the stock of a sale that is over. Nobody has to call it, and several instances
-//! may do this at once. Knows no buyers.
+//! may do this at once.
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};

@@ -11,7 +11,7 @@ use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use order_service::orders::catalogue::{Catalogue, NewProduct};
+use order_service::orders::products::{NewProduct, Products};
 use order_service::orders::purchases;
 use order_service::orders::sales::SaleStore;
 use order_service::schemas;
@@ -73,7 +73,7 @@ async fn create(
         currency: new.currency.clone(),
         total_units: new.units,
     };
-    Catalogue::new(app.db).put(&new.product, product).await?;
+    Products::new(app.db).put(&new.product, product).await?;
     Ok(Json(app.sales.create(&new).await?))
 }
 

@@ -38,7 +38,7 @@ pub struct LoadOptions {
     /// The service's key, which signs the buyers' sessions.
     pub session_key: Secret,
     pub admin_token: Secret,
-    /// The id of a product in the shop's catalogue.
+    /// The id of one of the shop's products.
     pub product: String,
     pub units: u32,
     /// How many buyers come per second.

@@ -32,7 +32,7 @@ use crate::stack::process::{LogSink, ProcessSpec};
 use crate::stack::programs::{GATEWAY_API_KEY, GATEWAY_WEBHOOK_SECRET, ProcessSpecFactory, StackAddresses};
 use crate::stack::ready::ReadinessProbe;
 use crate::stack::shop::{retry, until};
-use crate::stack::{catalogue, topics};
+use crate::stack::{products, topics};
 
 /// The first check comes after a second, and then one every second. The report and the page say so.
 const FAST_CHECKS: &str = "transactionTimeOut=1000\ntransactionCheckInterval=1000\n";
@@ -229,7 +229,7 @@ impl CrashScenarioRunner {
         if self.variant == ShopVariant::Transactional {
             topics::create(at.name_server, &events::TOPICS).await?;
             processes.start(with_fast_checks(programs.orders()), ReadinessProbe::Http(at.orders)).await?;
-            catalogue::fill(at.orders).await?;
+            products::fill(at.orders).await?;
         } else {
             topics::create(at.name_server, &[events::ORDER_EVENTS]).await?;
             processes.start(programs.rival_orders().args(self.variant_flag()), ReadinessProbe::Http(at.orders)).await?;

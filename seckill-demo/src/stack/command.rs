@@ -10,9 +10,9 @@ use futures_util::FutureExt;
 use mq_net::Listener;
 use tokio_util::sync::CancellationToken;
 
-use super::catalogue;
 use super::database::DatabaseKind;
 use super::process::LogSink;
+use super::products;
 use super::programs::StackAddresses;
 use super::up::{ShopProcessStack, StackOptions, TimeToPay};
 use super::walk::{self, WorkflowReportRow};
@@ -84,7 +84,7 @@ pub async fn walk_running(args: WalkArgs) -> Result<ExitCode> {
 }
 
 async fn wait(stack: &mut ShopProcessStack, console: SocketAddr, shutdown: &CancellationToken) -> Result<bool> {
-    catalogue::plan_sales(&stack.at).await?;
+    products::plan_sales(&stack.at).await?;
     let site = Box::pin(DemoSite::new(stack, console)).await?;
     mq_process::spawn(site.serve(Listener::bind(stack.at.site).await?, shutdown.clone()));
     mq_process::log::print_banner(&format!("\nThe shop is open: http://{}\nCtrl-C stops everything.", stack.at.proxy));

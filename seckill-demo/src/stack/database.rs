@@ -1,5 +1,5 @@
 //! Where the services of a stack keep their tables: each in an SQLite file of its own, or each in a database of its own on one
-//! MariaDB server, which is a process of the stack. Knows no table.
+//! MariaDB server, which is a process of the stack.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt, chown};

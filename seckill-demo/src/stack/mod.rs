@@ -1,7 +1,6 @@
 //! Starts, watches, checks and stops the whole shop as processes on loopback.
 
 pub mod api_client;
-pub mod catalogue;
 pub mod command;
 pub mod control;
 pub mod database;
@@ -10,6 +9,7 @@ mod nginx;
 pub mod ports;
 pub mod prepare;
 pub mod process;
+pub mod products;
 pub mod programs;
 pub mod ready;
 pub(crate) mod sale;

@@ -5,7 +5,7 @@ use shop_platform::events;
 use shop_platform::http::http_client;
 
 use super::api_client::ApiClient;
-use super::{catalogue, topics};
+use super::{products, topics};
 use crate::config::PrepareCommand;
 
 pub async fn run(what: PrepareCommand) -> Result<()> {
@@ -18,7 +18,7 @@ pub async fn run(what: PrepareCommand) -> Result<()> {
             Ok(())
         }
         PrepareCommand::Products { orders, admin_token } => {
-            catalogue::fill_as(&ApiClient::with_admin_token(&http_client(), &admin_token), orders).await
+            products::fill_as(&ApiClient::with_admin_token(&http_client(), &admin_token), orders).await
         }
     }
 }

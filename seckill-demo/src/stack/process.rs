@@ -1,4 +1,4 @@
-//! How the stack starts a program: its command line, its privileges, and where its log goes. Knows no services and no addresses.
+//! How the stack starts a program: its command line, its privileges, and where its log goes.
 
 use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt;

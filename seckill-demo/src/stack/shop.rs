@@ -1,4 +1,4 @@
-//! What walks and fault switches need: the services, their clients, and waiting for a condition. Knows no workflow.
+//! What walks and fault switches need: the services, their clients, and waiting for a condition.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};

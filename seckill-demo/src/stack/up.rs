@@ -16,12 +16,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::catalogue;
 use super::control::{Outage, ProcessAction, ProcessStatus, SupervisorHandle, SupervisorRequest};
 use super::database::{self, DatabaseKind};
 use super::group::{REPLICA_PORTS, ReplicaGroup};
 use super::ports::PortAllocator;
 use super::process::{LogSink, Process, ProcessSpec, was_killed};
+use super::products;
 use super::programs::{
     BROKER_PORT, BROKER_PORT_OFFSETS, NAME_SERVER_PORT, ProcessSpecFactory, StackAddresses, loopback,
 };
@@ -223,7 +223,7 @@ impl ShopProcessStack {
         self.add(parts).await
     }
 
-    /// Starts the services and nginx, and fills the catalogue.
+    /// Starts the services and nginx, and adds the products.
     async fn add_services(&mut self, packet_seconds: Option<u32>) -> Result<()> {
         let at = self.at;
         let programs = self.programs.clone();
@@ -249,7 +249,7 @@ impl ShopProcessStack {
             (programs.nginx()?, ReadinessProbe::Tcp(at.proxy)),
         ])
         .await?;
-        catalogue::fill(at.orders).await
+        products::fill(at.orders).await
     }
 
     /// Starts the management console and returns its address. It is a process of its own, so that it shows the broker's

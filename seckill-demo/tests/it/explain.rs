@@ -10,7 +10,7 @@ use seckill_demo::stack::api_client::ApiClient;
 use seckill_demo::stack::process::{LogSink, Process, ProcessSpec};
 use seckill_demo::stack::programs::{ADMIN_TOKEN, GATEWAY_API_KEY, GATEWAY_WEBHOOK_SECRET, SESSION_KEY};
 use seckill_demo::stack::ready::ReadinessProbe;
-use seckill_demo::stack::{catalogue, topics};
+use seckill_demo::stack::{products, topics};
 use serde_json::json;
 use shop_platform::database::sqlite_url;
 use shop_platform::events;
@@ -82,7 +82,7 @@ impl ShopProcessFixture {
 
     async fn start_orders(&self) -> Process {
         let process = self.start(&self.program, "orders", "serve", self.orders).await;
-        catalogue::fill(self.orders).await.unwrap();
+        products::fill(self.orders).await.unwrap();
         process
     }
 
@@ -137,7 +137,7 @@ async fn edited_product_survives_the_demos_next_start() {
     let operator = ApiClient::operator(&http_client());
     let edited = json!({"name": "Black tea", "price_minor": 100, "total_units": 500});
     let stored = operator.put(shop.orders, "/products/tea", &edited).await.unwrap();
-    catalogue::fill(shop.orders).await.unwrap();
+    products::fill(shop.orders).await.unwrap();
     assert_eq!(operator.get(shop.orders, "/products/tea").await.unwrap(), stored);
 }
 

@@ -54,7 +54,7 @@ async fn a_shop_on_three_replicas_survives_the_death_of_its_master_and_of_all_re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis, and is slow"]
-async fn a_shop_on_two_broker_names_survives_each_fault() {
+async fn a_shop_on_two_brokers_survives_each_fault() {
     let shop = RunningShop::start("--brokers=2").await;
     assert!(shop.get("/demo/parts").await.to_string().contains("broker-b"));
     for fault in Fault::ALL.into_iter().filter(|fault| *fault != Fault::KillMaster) {

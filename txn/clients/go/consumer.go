@@ -236,8 +236,8 @@ func (c *Consumer[T]) receive(ctx context.Context, count int) []*wire.Message {
 	return messages
 }
 
-// lease is a received message. While it is suspended, its expiry uses no attempt.
-type lease[T any] struct {
+// receipt is a received message with its receipt handle. While it is suspended, its expiry uses no attempt.
+type receipt[T any] struct {
 	task[T]
 	system      *wire.SystemProperties
 	isSuspended bool
@@ -247,83 +247,83 @@ type lease[T any] struct {
 func (c *Consumer[T]) deliver(ctx context.Context, dispatcher *dispatcher[T], messages []*wire.Message) {
 	// A message that has come again may be one that kills the process. It runs alone while the others of its kind are
 	// suspended, so that they do not become dead letters with it.
-	var all, fresh, repeated []*lease[T]
+	var all, fresh, repeated []*receipt[T]
 	for _, message := range messages {
 		system := message.GetSystemProperties()
-		l := &lease[T]{task: task[T]{delivery: newDelivery(message), queue: system.GetQueueId(), returnDelay: time.Second}, system: system}
-		all = append(all, l)
-		if l.delivery.Attempt > 1 && !c.config.Ordered && len(messages) > 1 {
-			repeated = append(repeated, l)
+		r := &receipt[T]{task: task[T]{delivery: newDelivery(message), queue: system.GetQueueId(), returnDelay: time.Second}, system: system}
+		all = append(all, r)
+		if r.delivery.Attempt > 1 && !c.config.Ordered && len(messages) > 1 {
+			repeated = append(repeated, r)
 		} else {
-			fresh = append(fresh, l)
+			fresh = append(fresh, r)
 		}
 	}
-	forEach(repeated, func(l *lease[T]) { c.hide(l, c.config.InvisibleDuration, true) })
-	// A change of the invisible time replaces the receipt handle, so only one goroutine at a time may use a lease.
+	forEach(repeated, func(r *receipt[T]) { c.hide(r, c.config.InvisibleDuration, true) })
+	// A change of the invisible time replaces the receipt handle, so only one goroutine at a time may use a receipt.
 	var mutex sync.Mutex
 	renewing, stopRenewing := context.WithCancel(context.Background())
 	defer stopRenewing()
 	go c.renew(renewing, all, &mutex)
 	go c.withdraw(renewing, all, &mutex)
-	for _, part := range append([][]*lease[T]{fresh}, slices.Collect(slices.Chunk(repeated, 1))...) {
+	for _, part := range append([][]*receipt[T]{fresh}, slices.Collect(slices.Chunk(repeated, 1))...) {
 		var tasks []*task[T]
 		mutex.Lock()
-		for _, l := range part {
-			if l.isSuspended && !l.isSettled {
-				c.hide(l, c.config.InvisibleDuration, false)
+		for _, r := range part {
+			if r.isSuspended && !r.isSettled {
+				c.hide(r, c.config.InvisibleDuration, false)
 			}
-			tasks = append(tasks, &l.task)
+			tasks = append(tasks, &r.task)
 		}
 		mutex.Unlock()
 		dispatcher.deliver(ctx, tasks)
 		mutex.Lock()
-		c.settle(slices.DeleteFunc(slices.Clone(part), func(l *lease[T]) bool { return l.isSettled }))
+		c.settle(slices.DeleteFunc(slices.Clone(part), func(r *receipt[T]) bool { return r.isSettled }))
 		mutex.Unlock()
 	}
 }
 
-func (c *Consumer[T]) withdraw(ctx context.Context, leases []*lease[T], mutex *sync.Mutex) {
+func (c *Consumer[T]) withdraw(ctx context.Context, receipts []*receipt[T], mutex *sync.Mutex) {
 	for sleep(ctx, maxQueueTime) {
 		// The messages stay until a handler has started, so that each receive makes progress.
-		if !slices.ContainsFunc(leases, func(l *lease[T]) bool { return l.turn.Load() == turnStarted }) {
+		if !slices.ContainsFunc(receipts, func(r *receipt[T]) bool { return r.turn.Load() == turnStarted }) {
 			continue
 		}
 		mutex.Lock()
-		forEach(leases, func(l *lease[T]) {
-			if !l.isSettled && l.turn.CompareAndSwap(turnWaiting, turnWithdrawn) {
-				l.isSettled = true
-				c.hide(l, maxQueueTime, true)
+		forEach(receipts, func(r *receipt[T]) {
+			if !r.isSettled && r.turn.CompareAndSwap(turnWaiting, turnWithdrawn) {
+				r.isSettled = true
+				c.hide(r, maxQueueTime, true)
 			}
 		})
 		mutex.Unlock()
 	}
 }
 
-func (c *Consumer[T]) renew(ctx context.Context, leases []*lease[T], mutex *sync.Mutex) {
+func (c *Consumer[T]) renew(ctx context.Context, receipts []*receipt[T], mutex *sync.Mutex) {
 	for sleep(ctx, c.config.InvisibleDuration/3) {
 		mutex.Lock()
-		forEach(leases, func(l *lease[T]) {
-			if !l.isSettled {
-				c.hide(l, c.config.InvisibleDuration, l.isSuspended)
+		forEach(receipts, func(r *receipt[T]) {
+			if !r.isSettled {
+				c.hide(r, c.config.InvisibleDuration, r.isSuspended)
 			}
 		})
 		mutex.Unlock()
 	}
 }
 
-func (c *Consumer[T]) settle(leases []*lease[T]) {
+func (c *Consumer[T]) settle(receipts []*receipt[T]) {
 	request := &wire.AckMessageRequest{Group: c.group, Topic: &wire.Resource{Name: c.config.Topic}}
-	var returned []*lease[T]
-	for _, l := range leases {
-		l.isSettled = true
-		if l.outcome == outcomeHandled || l.outcome == outcomeDuplicate {
-			request.Entries = append(request.Entries, &wire.AckMessageEntry{MessageId: l.delivery.ID, ReceiptHandle: l.system.GetReceiptHandle()})
+	var returned []*receipt[T]
+	for _, r := range receipts {
+		r.isSettled = true
+		if r.outcome == outcomeHandled || r.outcome == outcomeDuplicate {
+			request.Entries = append(request.Entries, &wire.AckMessageEntry{MessageId: r.delivery.ID, ReceiptHandle: r.system.GetReceiptHandle()})
 		} else {
-			returned = append(returned, l)
+			returned = append(returned, r)
 		}
 		// This comes before the acknowledgement, so that an ordered consumer reports in order.
-		if c.config.AfterDelivery != nil && (l.outcome != outcomePostponed || l.err != nil) {
-			c.config.AfterDelivery(l.delivery, l.outcome == outcomeDuplicate, l.err)
+		if c.config.AfterDelivery != nil && (r.outcome != outcomePostponed || r.err != nil) {
+			c.config.AfterDelivery(r.delivery, r.outcome == outcomeDuplicate, r.err)
 		}
 	}
 	if len(request.Entries) > 0 {
@@ -331,18 +331,18 @@ func (c *Consumer[T]) settle(leases []*lease[T]) {
 			c.config.Logger.Warn("checkback: acknowledgement failed", "error", err)
 		}
 	}
-	forEach(returned, func(l *lease[T]) {
-		if l.outcome == outcomePostponed {
-			c.hide(l, l.returnDelay, true)
+	forEach(returned, func(r *receipt[T]) {
+		if r.outcome == outcomePostponed {
+			c.hide(r, r.returnDelay, true)
 			return
 		}
-		c.config.Logger.Error("checkback: message was not handled", "id", l.delivery.ID, "attempt", l.delivery.Attempt,
-			"queue", l.queue, "offset", l.system.GetQueueOffset(), "error", l.err)
-		headers := []string{"x-checkback-error-bin", describeError(l.err)}
+		c.config.Logger.Error("checkback: message was not handled", "id", r.delivery.ID, "attempt", r.delivery.Attempt,
+			"queue", r.queue, "offset", r.system.GetQueueOffset(), "error", r.err)
+		headers := []string{"x-checkback-error-bin", describeError(r.err)}
 		if c.config.Ordered {
-			c.hide(l, orderedRetryDelay, true, headers...)
+			c.hide(r, orderedRetryDelay, true, headers...)
 		} else {
-			c.hide(l, c.config.InvisibleDuration, false, headers...)
+			c.hide(r, c.config.InvisibleDuration, false, headers...)
 		}
 	})
 }
@@ -359,13 +359,13 @@ func describeError(err error) string {
 }
 
 // hide makes the message invisible for duration from now. headers has names and values.
-func (c *Consumer[T]) hide(l *lease[T], duration time.Duration, suspend bool, headers ...string) {
-	l.isSuspended = suspend
+func (c *Consumer[T]) hide(r *receipt[T], duration time.Duration, suspend bool, headers ...string) {
+	r.isSuspended = suspend
 	request := &wire.ChangeInvisibleDurationRequest{
 		Group:             c.group,
 		Topic:             &wire.Resource{Name: c.config.Topic},
-		MessageId:         l.delivery.ID,
-		ReceiptHandle:     l.system.GetReceiptHandle(),
+		MessageId:         r.delivery.ID,
+		ReceiptHandle:     r.system.GetReceiptHandle(),
 		InvisibleDuration: durationpb.New(duration),
 		Suspend:           &suspend,
 	}
@@ -375,7 +375,7 @@ func (c *Consumer[T]) hide(l *lease[T], duration time.Duration, suspend bool, he
 		c.config.Logger.Warn("checkback: invisible duration was not changed", "id", request.MessageId, "error", err)
 		return
 	}
-	l.system.ReceiptHandle = &response.ReceiptHandle
+	r.system.ReceiptHandle = &response.ReceiptHandle
 }
 
 // forEach calls action concurrently, and waits for all calls.

@@ -1,4 +1,4 @@
-// The inbox: one row for each message whose effect is in the database. It knows no broker.
+// The inbox: one row for each message whose effect is in the database.
 
 package checkback
 

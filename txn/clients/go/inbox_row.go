@@ -1,4 +1,4 @@
-// The inbox row of a delivery, as the SQL contract defines it. It knows no database.
+// The inbox row of a delivery, as the SQL contract defines it.
 
 package checkback
 

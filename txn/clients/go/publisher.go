@@ -1,4 +1,4 @@
-// Publishing: an INSERT into the outbox, in the caller's transaction. It knows no broker.
+// Publishing: an INSERT into the outbox, in the caller's transaction.
 
 package checkback
 

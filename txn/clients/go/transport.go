@@ -1,4 +1,4 @@
-// gRPC calls to one of the configured brokers, which routes them to the others. It knows no database.
+// gRPC calls to one of the configured brokers, which routes them to the others.
 
 package checkback
 

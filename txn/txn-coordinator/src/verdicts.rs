@@ -1,5 +1,5 @@
 //! Stores how each half message, and each copy of a parked half message, ended, with two bits for each queue offset.
-//! Knows no files: `verdict_file` saves the blocks.
+//! `verdict_file` saves the blocks.
 //!
 //! A block holds 16,368 ends in 4,092 bytes, so that block and checksum fill one page of the file.
 

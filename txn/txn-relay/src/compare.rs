@@ -138,7 +138,7 @@ pub async fn compare(admin: &Admin, request: &ComparisonRequest) -> Result<Compa
     clusters.context("nothing was compared, because no name server can be asked: check --namesrv or NAMESRV_ADDR")?;
     let masters = Box::pin(admin.require_all_masters()).await;
     let masters = masters.context("nothing was compared, because a broker cannot be asked")?;
-    let mut removed = Box::pin(admin.cluster_view()).await?.names;
+    let mut removed = Box::pin(admin.cluster_view()).await?.brokers;
     removed.retain(|name, record| record.state == BrokerState::Removed && !ignore_removed.contains(name));
     let removed: Vec<String> = removed.into_keys().collect();
     let mut found = BrokerTransactions::default();

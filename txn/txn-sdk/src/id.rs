@@ -61,8 +61,8 @@ impl fmt::Display for DatabaseId {
     }
 }
 
-/// The key of a transaction in the marker table. Its first 48 bits are the time at which the transaction began. So the row,
-/// the checkback and the clean-up all use the same time, whatever their clocks say.
+/// The key of a transaction in the marker table. Its first 48 bits are the time at which the transaction began. The row,
+/// the checkback and the clean-up all use this time, whatever their clocks say.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId(Uuid);
 

@@ -41,7 +41,7 @@
 //! | [`Transaction::publish`] in a handler | to publish with the handler's effect: see [`Inbox::for_producer`] |
 //! | [`TxnProducerBuilder::checker`], then `begin_with` | if the work is not in a database, but for example in Redis |
 //!
-//! Messages have no order unless you give them an order key with [`Message::in_commit_order`]. `SeaOrmTransaction` has an example
+//! Messages are unordered unless you give them an order key with [`Message::in_commit_order`]. `SeaOrmTransaction` shows an example
 //! with sea-orm, order and batches.
 //!
 //! # Ways to consume
@@ -73,14 +73,14 @@
 //! # How
 //!
 //! 1. The broker stores a *half message*, which no consumer sees yet. Your statements run meanwhile.
-//! 2. Your rows are committed together with a *marker* row, which has the transaction's id.
+//! 2. Your rows are committed together with a *marker* row, which stores the transaction's id.
 //! 3. The SDK sends its *verdict* in the background, and the broker publishes the message.
 //! 4. The consumer writes an *inbox* row and its effect in one transaction.
 //!
 //! If the broker gets no verdict after step 1, it asks any instance of the producer group: a *checkback*. If the marker
 //! is there, the message is published. If it is missing and the deadline is over, the SDK inserts a *tombstone* with
 //! the marker's key, so that the transaction can no longer commit. Only then the message is cancelled. The SDK creates
-//! its tables (`checkback_*`) itself, unless your own [`migrations`] have.
+//! its tables (`checkback_*`) itself, unless your own [`migrations`] created them.
 //!
 //! With [`TxnProducerBuilder::outbox`], the same calls insert each message into a table instead, so they need no broker. A relay
 //! then runs steps 1 to 3 for those rows. Services in other languages insert such rows too, and a [`TxnRelay`] publishes them.
@@ -96,8 +96,8 @@
 //! PostgreSQL (`postgres`), through a pool of sqlx 0.9, or with the feature `sea-orm` through sea-orm 2. Transactions
 //! and handlers take their connections from your pool. The SDK opens at most four more, for checkbacks and clean-ups. It
 //! replaces connections after a timeout, and when the server becomes read-only. It
-//! rejects a database whose commits would not survive a power cut. `docs/how-to/rust/` has recipes, and
-//! `docs/reference/guarantees.md` has the limits.
+//! rejects a database whose commits would not survive a power cut. `docs/how-to/rust/` contains recipes, and
+//! `docs/reference/guarantees.md` states the limits.
 //!
 //! On SQLite a transaction holds the one write lock from its begin to its commit: keep it short. Writers outside
 //! of the SDK wait for their `busy_timeout`. The SDK turns on WAL itself.

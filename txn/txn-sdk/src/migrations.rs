@@ -16,7 +16,7 @@
 //! * Its last statement raises the version, for example `UPDATE checkback_schema SET version = 2 WHERE version < 2`.
 //! * The previous release still works with the new tables, so that you can migrate before you deploy.
 
-/// One version of the tables. Each text has several statements, so run it unprepared.
+/// One version of the tables. Each text contains several statements, so run it unprepared.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Migration {

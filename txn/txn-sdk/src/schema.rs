@@ -1,5 +1,5 @@
 //! Prepares the user's database at a start: runs the [migrations](crate::migrations) that it lacks, and rejects a database
-//! that the SDK cannot rely on. Knows no row's meaning.
+//! that the SDK cannot rely on. The queries of the migrated tables are in `tables`.
 
 use std::time::Duration;
 

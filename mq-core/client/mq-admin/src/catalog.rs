@@ -79,7 +79,7 @@ impl Admin {
         // Unreachable masters come last, because the others tell whether their cluster has a catalog.
         views.sort_by_key(|(_, view)| view.is_err());
         let has_several_brokers =
-            views.len() > 1 || views.iter().any(|(_, view)| view.as_ref().is_ok_and(|view| view.names.len() > 1));
+            views.len() > 1 || views.iter().any(|(_, view)| view.as_ref().is_ok_and(|view| view.brokers.len() > 1));
         let mut plan = ChangePlan::default();
         let mut clusters_with_catalog = BTreeSet::new();
         for (master, view) in views {

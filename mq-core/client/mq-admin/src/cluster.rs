@@ -63,7 +63,7 @@ impl Admin {
         for (master, result) in masters.into_iter().zip(results) {
             view.masters.insert(master.name.clone(), master.address.to_string());
             match result {
-                Ok(other) => view.merge(other.names.into_values()),
+                Ok(other) => view.merge(other.brokers.into_values()),
                 Err(ClientError::Call(error)) if is_unreachable(&error) => continue,
                 // The master is reachable, but is Apache's or denies the request. The next request reports a denial.
                 Err(_) => {}
@@ -105,7 +105,7 @@ impl Admin {
         let masters = self.require_all_masters().await?;
         let view = self.cluster_view().await?;
         let mut configs = self.topic_configs(topic).await?;
-        configs.retain(|(master, _)| view.names.get(&master.name).is_some_and(|it| it.state == BrokerState::Active));
+        configs.retain(|(master, _)| view.brokers.get(&master.name).is_some_and(|it| it.state == BrokerState::Active));
         let queues = configs.iter().map(|(at, it)| (at.name.clone(), it.read_queue_nums.min(it.write_queue_nums)));
         let offered = queues.filter(|(_, queues)| *queues > 0).collect();
         let mut current = self.placements(topic).await?;

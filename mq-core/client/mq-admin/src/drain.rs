@@ -169,7 +169,7 @@ impl Admin {
         let command = Command::request(request::GET_CLUSTER_VIEW);
         let views = self.read_all::<ClusterView>(&command, &[response::REQUEST_CODE_NOT_SUPPORTED]).await?;
         // The name servers may also have other clusters, which never learn of the broker.
-        let cluster = views.iter().find(|(_, view)| view.names.contains_key(name)).map(|(master, _)| &master.cluster);
+        let cluster = views.iter().find(|(_, view)| view.brokers.contains_key(name)).map(|(master, _)| &master.cluster);
         for (master, view) in &views {
             if cluster.is_none_or(|cluster| *cluster == master.cluster) && state_of(view, name) < Some(state) {
                 let behind = &master.name;
@@ -183,7 +183,7 @@ impl Admin {
 }
 
 fn state_of(view: &ClusterView, name: &str) -> Option<BrokerState> {
-    view.names.get(name).map(|record| record.state)
+    view.brokers.get(name).map(|record| record.state)
 }
 
 /// Verifies the `wanted` successor, or returns the active broker with the fewest predecessors.
@@ -193,8 +193,8 @@ fn choose_successor(view: &ClusterView, name: &str, wanted: Option<&str>) -> Res
             && state_of(view, other) == Some(BrokerState::Active)
             && wanted.is_none_or(|wanted| wanted == other)
     };
-    let owned_names = |owner: &str| view.names.keys().filter(|other| view.resolve(other) == owner).count();
-    let found = view.masters.keys().filter(|other| is_eligible(other)).min_by_key(|other| owned_names(other));
+    let owned_brokers = |owner: &str| view.brokers.keys().filter(|other| view.resolve(other) == owner).count();
+    let found = view.masters.keys().filter(|other| is_eligible(other)).min_by_key(|other| owned_brokers(other));
     found.cloned().ok_or_else(|| {
         ClientError::Invalid(format!(
             "the successor of {name} must be another active broker with a master; see `mq admin cluster status`"
@@ -209,7 +209,7 @@ fn inherited_queues(view: &ClusterView, lists: &[KeyPlacement], owner: &str) -> 
 }
 
 fn lost_record(view: &ClusterView, name: &str, successor: &str) -> Result<BrokerRecord, ClientError> {
-    let Some(known) = view.names.get(name) else {
+    let Some(known) = view.brokers.get(name) else {
         return Err(ClientError::Invalid(format!("the cluster has no broker {name}; check its spelling")));
     };
     let owner = view.resolve(name);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn successor_is_a_live_active_name_with_the_fewest_predecessors() {
+    fn successor_is_a_live_active_broker_with_the_fewest_predecessors() {
         for (wanted, expected) in
             [(None, Some("d")), (Some("b"), Some("b")), (Some("a"), None), (Some("c"), None), (Some("e"), None)]
         {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_name_keeps_the_successor_that_has_its_keys() {
+    fn lost_broker_keeps_the_successor_that_has_its_keys() {
         for (name, successor, is_accepted) in [("a", "b", true), ("a", "c", false), ("e", "c", true), ("x", "c", false)]
         {
             assert_eq!(lost_record(&view(), name, successor).is_ok(), is_accepted, "{name} to {successor}");

@@ -1,8 +1,7 @@
 //! The admin client: [`Admin`] has one typed method for each request of an operator to brokers and name servers. `mq
 //! admin` and the console use it.
 //!
-//! A request about a topic or group goes to the master of every broker, and the responses are combined. Does not know
-//! how they are shown.
+//! A request about a topic or group goes to the master of every broker, and the responses are combined.
 
 mod brokers;
 mod catalog;
@@ -13,7 +12,6 @@ mod definitions;
 mod drain;
 pub mod explain;
 mod groups;
-mod history;
 mod inboxes;
 mod kv;
 mod lags;
@@ -32,6 +30,7 @@ mod statistics;
 mod summaries;
 mod throttle;
 mod tier;
+mod time_series;
 mod topics;
 mod transactions;
 mod users;

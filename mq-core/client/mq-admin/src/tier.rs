@@ -19,9 +19,9 @@ impl Admin {
         self.read_at(address, request::GET_TIER_STATUS).await
     }
 
-    /// Has a master begin a new history at the last archived part that equals its log. Returns its status afterwards.
-    pub async fn fork_tier_history(&self, broker: &Master) -> Result<TierStatus, ClientError> {
-        let code = request::FORK_TIER_HISTORY;
+    /// Has a master begin a new branch at the last archived part that equals its log. Returns its status afterwards.
+    pub async fn fork_tier_branch(&self, broker: &Master) -> Result<TierStatus, ClientError> {
+        let code = request::FORK_TIER_BRANCH;
         let response = self.0.call_broker(&broker.address, Command::request(code), FORK_TIMEOUT).await?;
         from_json(&broker.address, code, &response)
     }

@@ -1,6 +1,7 @@
 //! One client instance: its connections, routes and groups, and the heartbeats by which brokers know it.
 //!
-//! Producers and consumers make one for themselves, or share one. Knows nothing of how messages are sent or consumed.
+//! Producers and consumers make one for themselves, or share one. Sending is in `producer`, and consuming is in
+//! `consumer`.
 
 mod cluster;
 mod failover;
@@ -200,15 +201,15 @@ impl Client {
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
         let security = options.security.clone().map_or_else(SecurityOptions::from_env, Ok)?;
         let supervisor = options.supervisor.clone().unwrap_or_default();
-        let names =
+        let name_servers =
             NameServers::new(&options.name_servers, options.request_timeout, security.clone(), supervisor.clone())?;
-        let ip = local_ip(names.first());
+        let ip = local_ip(name_servers.first());
         let instance = options.instance.clone().unwrap_or_else(random_id::client_instance);
         let inner = Arc::new_cyclic(|me: &Weak<ClientInner>| {
             let inbound: Weak<dyn InboundHandler> = me.clone();
             ClientInner {
                 id: format!("{ip}@{instance}").into(),
-                routes: RouteCache::new(names),
+                routes: RouteCache::new(name_servers),
                 cluster: cluster::ClusterState::default(),
                 keys: UniqueKeyGenerator::new(ip),
                 pool: ConnectionPool::new(inbound, options.connect_timeout, security.clone(), supervisor.clone()),

@@ -174,13 +174,13 @@ impl CallError {
 pub enum RouteError {
     /// The name servers do not know the topic.
     #[error(
-        "topic {topic} is not known to the name servers ({names}): create it, or send to it where brokers create topics"
+        "topic {topic} is not known to the name servers ({name_servers}): create it, or send to it where brokers create topics"
     )]
     NoTopic {
         /// The topic.
         topic: ByteString,
         /// The addresses of the name servers, separated by `;`.
-        names: String,
+        name_servers: String,
     },
     /// The name servers reject the client's credentials or its use of the topic, or TLS failed.
     #[error("cannot use topic {topic}: {cause}")]
@@ -191,20 +191,20 @@ pub enum RouteError {
         cause: Box<CallError>,
     },
     /// No name server returned a readable route.
-    #[error("no name server of {names} responded for topic {topic}: {last}")]
+    #[error("no name server of {name_servers} responded for topic {topic}: {last}")]
     NoNameServer {
         /// The topic.
         topic: ByteString,
         /// The addresses of the name servers, separated by `;`.
-        names: String,
+        name_servers: String,
         /// The error of the last attempt.
         last: Box<CallError>,
     },
     /// The name servers list no broker.
-    #[error("no broker is registered at the name servers ({names})")]
+    #[error("no broker is registered at the name servers ({name_servers})")]
     EmptyCluster {
         /// The addresses of the name servers, separated by `;`.
-        names: String,
+        name_servers: String,
     },
     /// The topic exists, but none of its brokers has a master with the permission to write.
     #[error("no broker of topic {topic} can be written to now; check `brokerPermission` and `mq admin topic route`")]

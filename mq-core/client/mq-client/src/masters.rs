@@ -1,5 +1,5 @@
 //! The master of each replica group, as the name servers report it. Name servers may disagree for a while, and then the
-//! newer epoch wins. Pure: it knows no route, no socket and no clock.
+//! newer epoch wins. This module does no IO and reads no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl MasterTable {
         self.0.insert(name.clone(), MasterTableEntry { leader, at: now, replicas });
     }
 
-    /// Leaves a replica group only its master. The other replicas would relay every request to it.
+    /// Leaves a replica group only its master. The other replicas would forward every request to it.
     pub(crate) fn correct(&self, broker: &mut BrokerData, now: Instant) {
         if let Some(leader) = self.trusted(&broker.broker_name, now) {
             broker.broker_addrs = [(MASTER_ID, leader.address.to_string())].into();

@@ -1,4 +1,4 @@
-//! The messages that users send and receive. Knows no connection.
+//! The messages that users send and receive.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -77,7 +77,7 @@ impl NameServers {
             let command = Command::request(request::GET_BROKER_CLUSTER_INFO);
             let (cluster, epochs) = self.query::<ClusterInfo>(topic, &command).await?;
             if cluster.broker_addr_table.is_empty() {
-                return Err(RouteError::EmptyCluster { names: self.addresses.join(";") });
+                return Err(RouteError::EmptyCluster { name_servers: self.addresses.join(";") });
             }
             let broker_datas = cluster.broker_addr_table.into_values().collect();
             return Ok((TopicRoute { broker_datas, ..TopicRoute::default() }, epochs));
@@ -91,19 +91,25 @@ impl NameServers {
         topic: &ByteString,
         command: &Command,
     ) -> Result<(T, MasterEpochs), RouteError> {
-        let names = || self.addresses.join(";");
+        let name_servers = || self.addresses.join(";");
         match self.call(command).await {
             Ok(response) => match json_body("route", self.first(), command.code, &response) {
                 Ok(route) => Ok((route, MasterEpochs::from_response(&response))),
-                Err(last) => {
-                    Err(RouteError::NoNameServer { topic: topic.clone(), names: names(), last: Box::new(last) })
-                }
+                Err(last) => Err(RouteError::NoNameServer {
+                    topic: topic.clone(),
+                    name_servers: name_servers(),
+                    last: Box::new(last),
+                }),
             },
             Err(last) if last.code() == Some(response::TOPIC_NOT_EXIST) => {
-                Err(RouteError::NoTopic { topic: topic.clone(), names: names() })
+                Err(RouteError::NoTopic { topic: topic.clone(), name_servers: name_servers() })
             }
             Err(cause) if cause.is_denied() => Err(RouteError::Denied { topic: topic.clone(), cause: Box::new(cause) }),
-            Err(last) => Err(RouteError::NoNameServer { topic: topic.clone(), names: names(), last: Box::new(last) }),
+            Err(last) => Err(RouteError::NoNameServer {
+                topic: topic.clone(),
+                name_servers: name_servers(),
+                last: Box::new(last),
+            }),
         }
     }
 

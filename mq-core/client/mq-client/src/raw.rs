@@ -1,5 +1,5 @@
 //! The low-level access that `mq-admin` needs: any request over a client's connections, and the queues of a topic
-//! without a consumer. It knows no admin request.
+//! without a consumer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl RawClient {
     /// Returns the addresses of the name servers. There is at least one.
     #[must_use]
     pub fn name_servers(&self) -> &[ByteString] {
-        self.0.0.routes.names().addresses()
+        self.0.0.routes.name_servers().addresses()
     }
 
     /// Sends a request to the broker at this address, once. It does not follow a failover.
@@ -80,7 +80,7 @@ impl RawClient {
         address: &'a ByteString,
         command: Command,
     ) -> BoxFuture<'a, Result<Command, CallError>> {
-        Box::pin(async move { self.0.0.routes.names().call_at(address, command).await })
+        Box::pin(async move { self.0.0.routes.name_servers().call_at(address, command).await })
     }
 
     /// Sends a request to the name servers in turn, and returns the first successful response.
@@ -90,7 +90,7 @@ impl RawClient {
     /// [`CallError::Rejected`] if none succeeds and at least one rejects the request. [`CallError::Request`] if none
     /// responds.
     pub fn call_any_name_server<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Command, CallError>> {
-        Box::pin(async move { self.0.0.routes.names().call(command).await })
+        Box::pin(async move { self.0.0.routes.name_servers().call(command).await })
     }
 
     /// Returns the route of a topic as a name server reports it now. It bypasses the route cache.
@@ -100,7 +100,7 @@ impl RawClient {
     /// [`RouteError::NoTopic`] if the topic does not exist. [`RouteError::Denied`] if the client may not use it.
     /// [`RouteError::NoNameServer`] if no name server returns a readable route.
     pub fn fetch_route<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Result<TopicRoute, RouteError>> {
-        Box::pin(async move { Ok(self.0.0.routes.names().route(&topic.into()).await?.0) })
+        Box::pin(async move { Ok(self.0.0.routes.name_servers().route(&topic.into()).await?.0) })
     }
 
     /// Refreshes the cached route of a topic, and returns its readable queues in order.

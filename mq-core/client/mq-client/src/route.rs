@@ -151,7 +151,7 @@ fn static_order(text: &str) -> Vec<(&str, u32)> {
 
 /// All routes that this client asked for.
 pub(crate) struct RouteCache {
-    names: NameServers,
+    name_servers: NameServers,
     known: RwLock<HashMap<ByteString, Arc<Route>>>,
     /// Routes of topics that do not exist yet, made from the topic that new topics inherit from.
     seeded: RwLock<HashMap<ByteString, (Arc<Route>, Instant)>>,
@@ -163,9 +163,9 @@ pub(crate) struct RouteCache {
 }
 
 impl RouteCache {
-    pub(crate) fn new(names: NameServers) -> Self {
+    pub(crate) fn new(name_servers: NameServers) -> Self {
         Self {
-            names,
+            name_servers,
             known: RwLock::default(),
             seeded: RwLock::default(),
             wanted: RwLock::default(),
@@ -174,8 +174,8 @@ impl RouteCache {
         }
     }
 
-    pub(crate) fn names(&self) -> &NameServers {
-        &self.names
+    pub(crate) fn name_servers(&self) -> &NameServers {
+        &self.name_servers
     }
 
     /// Returns the route for sending. For a topic that does not exist yet it has the brokers that would create it.
@@ -190,7 +190,7 @@ impl RouteCache {
             return Ok(route.clone());
         }
         let fetched = match self.refresh(topic).await {
-            Err(RouteError::NoTopic { topic, names }) => self.seed(topic, names).await,
+            Err(RouteError::NoTopic { topic, name_servers }) => self.seed(topic, name_servers).await,
             other => other,
         };
         // Keep the assumed route if the name servers do not respond.
@@ -217,7 +217,7 @@ impl RouteCache {
     /// Asks the name servers for a route. Returns the known route if they do not respond or do not know the topic any
     /// more.
     pub(crate) async fn refresh(&self, topic: &ByteString) -> Result<Arc<Route>, RouteError> {
-        match self.names.route(topic).await {
+        match self.name_servers.route(topic).await {
             Ok((source, epochs)) => Ok(self.with_newest_masters(source, &epochs, |source| self.insert(topic, source))),
             Err(error) => self.known(topic).ok_or(error),
         }
@@ -226,7 +226,7 @@ impl RouteCache {
     /// Refreshes a known route, unless it would lose a broker. A name server that has just started knows only some.
     pub(crate) async fn refresh_unless_smaller(&self, topic: &ByteString) {
         let Some(known) = self.known(topic) else { return };
-        let Ok((source, epochs)) = self.names.route(topic).await else { return };
+        let Ok((source, epochs)) = self.name_servers.route(topic).await else { return };
         if known.brokers.keys().all(|name| source.broker_datas.iter().any(|it| it.broker_name == *name)) {
             self.with_newest_masters(source, &epochs, |source| self.insert(topic, source));
         }
@@ -352,10 +352,10 @@ impl RouteCache {
         }
     }
 
-    async fn seed(&self, topic: ByteString, names: String) -> Result<Arc<Route>, RouteError> {
-        let (source, epochs) = match self.names.route(&ByteString::from_static(AUTO_CREATE)).await {
+    async fn seed(&self, topic: ByteString, name_servers: String) -> Result<Arc<Route>, RouteError> {
+        let (source, epochs) = match self.name_servers.route(&ByteString::from_static(AUTO_CREATE)).await {
             Ok(found) => found,
-            Err(RouteError::NoTopic { .. }) => return Err(RouteError::NoTopic { topic, names }),
+            Err(RouteError::NoTopic { .. }) => return Err(RouteError::NoTopic { topic, name_servers }),
             Err(error) => return Err(error),
         };
         Ok(self.with_newest_masters(source, &epochs, |source| {

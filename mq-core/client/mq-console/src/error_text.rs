@@ -57,7 +57,7 @@ mod tests {
         let refused =
             RequestError::Connect { address: "n:1".into(), reason: "Connection refused (os error 111)".into() };
         let no_route =
-            RouteError::NoNameServer { topic: "t".into(), names: "n:1".into(), last: Box::new(refused.into()) };
+            RouteError::NoNameServer { topic: "t".into(), name_servers: "n:1".into(), last: Box::new(refused.into()) };
         let rejection = Rejection {
             address: "b:1".into(),
             request: 28,

@@ -6,8 +6,8 @@ use aide::openapi::{Info, OpenApi};
 use axum::Router;
 
 use crate::api::{
-    brokers, dead_letters, groups, history, message_list, messages, overview, producers, rates, resets, search,
-    session, timers, topics, traces, transactions, users,
+    brokers, dead_letters, groups, message_list, messages, overview, producers, rates, resets, search, session,
+    time_series, timers, topics, traces, transactions, users,
 };
 use crate::state::AppState;
 
@@ -29,7 +29,7 @@ routes! {
     post "/api/login" => session::log_in,
     post "/api/logout" => session::log_out,
     get "/api/overview" => overview::overview,
-    get "/api/history" => history::history,
+    get "/api/time-series" => time_series::time_series,
 
     get "/api/brokers" => brokers::list,
     get "/api/brokers/{name}" => brokers::details,

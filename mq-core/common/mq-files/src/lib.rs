@@ -1,5 +1,5 @@
-//! Replaces a small file atomically: after a power cut either the old or the new one is there. Knows nothing of its
-//! contents. The message store uses its own backend instead.
+//! Replaces a small file atomically: after a power cut either the old or the new one is there. The message store uses
+//! its own backend instead.
 
 mod table;
 

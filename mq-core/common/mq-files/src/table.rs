@@ -1,5 +1,4 @@
-//! Saves a table in one file that is replaced atomically, and keeps the previous version beside it as `.bak`. Knows
-//! nothing of its contents.
+//! Saves a table in one file that is replaced atomically, and keeps the previous version beside it as `.bak`.
 
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -1,5 +1,4 @@
 //! Tells the faults of a database that an operator has to fix from its other errors, and turns both into problems.
-//! Knows no table.
 
 use std::error::Error;
 use std::iter::successors;

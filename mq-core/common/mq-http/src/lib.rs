@@ -1,6 +1,6 @@
 //! What all HTTP ports share: the server with its limits, errors as problem details, and pages that a program carries.
 //!
-//! It knows no route. The console, the metrics port and the shop's services bring their own.
+//! The console, the metrics port and the shop's services bring their own routes.
 
 pub mod assets;
 #[cfg(feature = "sea-orm")]

@@ -1,5 +1,5 @@
 //! The protocols that share a port, and the hook through which a remoting server passes on the connections of others.
-//! Knows only the first byte of each protocol.
+//! The first byte of a connection tells the protocols apart.
 
 use std::net::SocketAddr;
 use std::pin::Pin;

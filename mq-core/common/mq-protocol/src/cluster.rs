@@ -80,7 +80,7 @@ pub struct CatalogCursor {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
     /// The record of every broker that was ever seen, including this one, by broker name.
-    pub names: BTreeMap<String, BrokerRecord>,
+    pub brokers: BTreeMap<String, BrokerRecord>,
     /// The `host:port` of each master that is registered at a name server, or was and still responds, by name.
     pub masters: BTreeMap<String, String>,
     /// The cursor of the broker that has this view.
@@ -94,8 +94,8 @@ impl ClusterView {
     pub fn resolve<'a>(&'a self, name: &'a str) -> &'a str {
         let mut owner = name;
         // The bound ends a cycle, which only wrong records can form.
-        for _ in 0..self.names.len() {
-            match self.names.get(owner) {
+        for _ in 0..self.brokers.len() {
+            match self.brokers.get(owner) {
                 Some(BrokerRecord { state, successor: Some(successor), .. }) if state.has_moved() => owner = successor,
                 _ => break,
             }
@@ -106,25 +106,25 @@ impl ClusterView {
     /// Returns true if broker `name` has been removed from the cluster. A broker that is down or unknown has not.
     #[must_use]
     pub fn is_removed(&self, name: &str) -> bool {
-        self.names.get(name).is_some_and(|record| record.state == BrokerState::Removed)
+        self.brokers.get(name).is_some_and(|record| record.state == BrokerState::Removed)
     }
 
     /// Returns the records of the brokers that are not removed, sorted by name.
     pub fn members(&self) -> impl Iterator<Item = &BrokerRecord> {
-        self.names.values().filter(|record| record.state != BrokerState::Removed)
+        self.brokers.values().filter(|record| record.state != BrokerState::Removed)
     }
 
     /// Returns true if the view has neither this record nor a later one.
     #[must_use]
     pub fn lacks(&self, record: &BrokerRecord) -> bool {
-        self.names.get(&record.name).is_none_or(|known| record.supersedes(known))
+        self.brokers.get(&record.name).is_none_or(|known| record.supersedes(known))
     }
 
     /// Takes the records that the view lacks.
     pub fn merge(&mut self, records: impl IntoIterator<Item = BrokerRecord>) {
         for record in records {
             if self.lacks(&record) {
-                self.names.insert(record.name.clone(), record);
+                self.brokers.insert(record.name.clone(), record);
             }
         }
     }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn higher_version_wins_unless_the_name_is_removed() {
+    fn higher_version_wins_unless_the_broker_is_removed() {
         use BrokerState::{Active, Draining, Moved, Removed};
         for (known, offered, expected) in [
             ((1, Draining), (2, Active), Active),
@@ -261,7 +261,7 @@ mod tests {
         ] {
             let mut view = ClusterView::default();
             view.merge([known, offered].map(|(version, state)| record("a", version, state, "b")));
-            assert_eq!(view.names["a"].state, expected, "{known:?}, then {offered:?}");
+            assert_eq!(view.brokers["a"].state, expected, "{known:?}, then {offered:?}");
         }
     }
 

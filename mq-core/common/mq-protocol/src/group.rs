@@ -11,7 +11,7 @@
 //! | GET_LOG_CHECKSUM | a replica | [`LogRange`] | [`LogChecksum`] |
 //! | GET_LOG_BYTES | a replica | [`LogRange`] | the bytes, up to the end of their file |
 //! | GET_QUEUE_RANGES | any broker | the last topic of the previous page as text, or none | a list of [`QueueRange`], sorted by topic; the last page is empty |
-//! | RELAYED_FOR | a replica, one-way, first on its connection | [`RelayedClientAnnouncement`] | none |
+//! | FORWARDED_FOR | a replica, one-way, first on its connection | [`ForwardedClientAnnouncement`] | none |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -342,7 +342,7 @@ pub struct QueueRange {
 
 /// Says that another replica passes on the requests of this client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RelayedClientAnnouncement {
+pub struct ForwardedClientAnnouncement {
     pub client: SocketAddr,
     /// True if the client has shown a node certificate to the sender. It only counts if the sender is a node.
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! Java's properties format: `key=value` lines, comments, continued lines, escapes. Knows no keys.
+//! Java's properties format: `key=value` lines, comments, continued lines, escapes.
 //!
 //! The crate java-properties (2.0) fails three of the cases below: it keeps the spaces after a value, rejects the whole
 //! text for one broken `\u`, and drops a last line that ends in a backslash. It would also bring regex and encoding_rs

@@ -1,4 +1,4 @@
-// What the pages of the shop and of the console share. It knows neither of them.
+// What the pages of the shop and of the console share. It imports neither of them.
 export * from "./Action";
 export * from "./Command";
 export * from "./duration";

@@ -149,16 +149,16 @@ impl NodeHandle {
         self.target_after(None)
     }
 
-    /// `relayed_in` is the epoch in which another replica took this one for the master. Only a later master is a target
+    /// `forwarded_in` is the epoch in which another replica took this one for the master. Only a later master is a target
     /// then, so that requests do not circle.
     #[must_use]
-    pub fn target_after(&self, relayed_in: Option<Epoch>) -> RequestTarget {
+    pub fn target_after(&self, forwarded_in: Option<Epoch>) -> RequestTarget {
         if self.state.borrow().permits.is_some() {
             return RequestTarget::Local;
         }
         let Some(member) = &self.member else { return RequestTarget::Unavailable };
         let own = member.id();
-        let state = member.state().filter(|state| state.master != own && Some(state.epoch) > relayed_in);
+        let state = member.state().filter(|state| state.master != own && Some(state.epoch) > forwarded_in);
         let master = state.and_then(|mut state| Some((state.epoch, state.replicas.remove(&state.master?)?)));
         master.map_or(RequestTarget::Unavailable, |(epoch, master)| RequestTarget::Master {
             epoch,
@@ -177,10 +177,10 @@ impl NodeHandle {
         self.member.as_ref()
     }
 
-    /// Returns true if only a node may relay a client. Whoever names a client's address evades the limit of failed
+    /// Returns true if only a node may forward for a client. Whoever names a client's address evades the limit of failed
     /// authentications, and the source addresses of access lists.
     #[must_use]
-    pub fn relays_must_be_nodes(&self) -> bool {
+    pub fn forwarders_must_be_nodes(&self) -> bool {
         match self.member() {
             Some(member) => member.port().is_nodes_only(),
             None => self.config.security.authentication != AuthenticationMode::Disabled,

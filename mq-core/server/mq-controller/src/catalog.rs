@@ -140,11 +140,11 @@ impl Catalog {
         (!entry.is_adopted).then_some(&entry.definition)
     }
 
-    /// Returns what a master with the cursor `after` lacks. `names` are the broker names of the cluster.
+    /// Returns what a master with the cursor `after` lacks. `brokers` has the names of the cluster's brokers.
     pub(crate) fn changes<'n>(
         &self,
         after: Option<CatalogCursor>,
-        names: impl Iterator<Item = &'n str>,
+        brokers: impl Iterator<Item = &'n str>,
     ) -> CatalogChanges {
         let known = after.filter(|after| after.id == self.id).map(|after| after.version);
         let mut all_users = None;
@@ -157,7 +157,7 @@ impl Catalog {
             cursor: CatalogCursor { id: self.id, version: self.version },
             entries: self.entries.values().filter(|entry| entry.version > known.unwrap_or(0)).cloned().collect(),
             all_users,
-            unseeded: names.filter(|name| !self.seeded.contains_key(*name)).map(str::to_owned).collect(),
+            unseeded: brokers.filter(|name| !self.seeded.contains_key(*name)).map(str::to_owned).collect(),
             seeded: self.seeded.clone(),
             is_public: false,
         }

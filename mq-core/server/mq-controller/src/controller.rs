@@ -1,5 +1,5 @@
 //! The controller as a component of a name server: it joins the heartbeats with the openraft node, and proposes the
-//! elections that follow from them. Knows no request code.
+//! elections that follow from them. `requests.rs` decodes the requests that reach it.
 
 use std::collections::BTreeSet;
 use std::io;

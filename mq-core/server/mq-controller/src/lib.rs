@@ -1,5 +1,5 @@
 //! The controller decides which replica of a broker is the master. The name servers agree on it through openraft.
-//! No message passes through it, and it knows no routes.
+//! No message passes through it.
 //!
 //! [`state`], [`liveness`], [`failover`], `catalog` and `bootstrap` are pure and hold the rules. `node`, `members`,
 //! `membership_change`, `raft_store` and `raft_net` run openraft. `controller` joins the two, and `requests` and `tools`

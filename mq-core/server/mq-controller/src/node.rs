@@ -1,5 +1,4 @@
-//! This name server's openraft node. It runs on a thread of its own, and every call to it has a time limit. Knows
-//! nothing of heartbeats.
+//! This name server's openraft node. It runs on a thread of its own, and every call to it has a time limit.
 
 use std::fs::{self, File};
 use std::io;

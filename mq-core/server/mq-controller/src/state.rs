@@ -1,6 +1,6 @@
 //! What the controller has decided about each group, and the commands that change it (rules 1 to 3 of
-//! `docs/design/replication.md`). Every name server applies the same commands in the same order, so this file knows no
-//! clock and nothing about who is alive.
+//! `docs/design/replication.md`). Every name server applies the same commands in the same order, so a command must not
+//! depend on the clock or on who is alive.
 
 use std::collections::BTreeMap;
 
@@ -157,14 +157,14 @@ impl ControllerState {
         let cluster = &self.groups.get(group)?.cluster;
         match self.catalogs.get(cluster) {
             Some(catalog) => Some(catalog.version),
-            None if self.names_in(cluster).count() > 1 => Some(0),
+            None if self.brokers_in(cluster).count() > 1 => Some(0),
             None => None,
         }
     }
 
     pub(crate) fn catalog_changes(&self, query: &CatalogQuery) -> CatalogChanges {
         let empty = Catalog::default();
-        self.catalogs.get(&query.cluster).unwrap_or(&empty).changes(query.after, self.names_in(&query.cluster))
+        self.catalogs.get(&query.cluster).unwrap_or(&empty).changes(query.after, self.brokers_in(&query.cluster))
     }
 
     pub(crate) fn catalog(&self, cluster: &str) -> Option<&Catalog> {
@@ -176,7 +176,7 @@ impl ControllerState {
     }
 
     /// Returns the brokers of a cluster. A bootstrapped group is in no cluster until its first replica has registered.
-    fn names_in<'s>(&'s self, cluster: &'s str) -> impl Iterator<Item = &'s str> {
+    fn brokers_in<'s>(&'s self, cluster: &'s str) -> impl Iterator<Item = &'s str> {
         self.groups().filter(move |(_, own, _)| *own == cluster && !own.is_empty()).map(|(name, _, _)| name)
     }
 

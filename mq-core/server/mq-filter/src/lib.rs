@@ -1,7 +1,7 @@
 //! SQL92 message filters as in RocketMQ. An expression becomes a predicate over a message's properties.
 //!
 //! Expressions have three truth values. A missing property mostly makes the result unknown, and then the message does
-//! not match. This crate knows neither messages nor brokers: the caller passes a lookup for properties.
+//! not match. The caller passes a lookup for properties.
 //!
 //! The rules are those of Apache's `filter` module, including its surprises, so that a group reads the same messages
 //! from either broker (`tests/it/table.rs` lists them). Two things differ, in favour of the author of an expression.

@@ -77,10 +77,10 @@ impl Iterator for Delivery {
 }
 
 impl Drop for Delivery {
-    /// Ends the leases of the messages that the batch is about to return.
+    /// Removes the in-flight messages that the batch is about to return.
     fn drop(&mut self) {
         for ReceivedMessage { receipt, .. } in self.batch.messages() {
-            self.call.session.leases.take(receipt.clone());
+            self.call.session.in_flight.take(receipt.clone());
         }
     }
 }
@@ -111,7 +111,7 @@ fn convert(call: &Call, received: &ReceivedMessage, digest: BodyDigest) -> Optio
 }
 
 fn move_to_dead_letters(call: Call, received: &ReceivedMessage) {
-    let receipt = call.session.leases.take(received.receipt.clone());
+    let receipt = call.session.in_flight.take(received.receipt.clone());
     call.broker.tasks.clone().spawn(async move {
         if let Err(error) = call.service().settle_one(call.connection(), receipt.clone(), Settlement::DeadLetter).await
         {

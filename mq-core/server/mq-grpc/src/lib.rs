@@ -10,7 +10,7 @@ mod call;
 mod calls;
 mod delivery;
 mod forwarding;
-mod leases;
+mod in_flight;
 mod local_broker;
 mod message;
 mod messaging;

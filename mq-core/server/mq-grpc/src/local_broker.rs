@@ -19,7 +19,7 @@ use crate::rejection::Rejection;
 use crate::routing::BrokerOutages;
 use crate::session::{Session, SessionEnd, SessionTable};
 
-/// How often sessions are checked for expiry, and their leases for renewal.
+/// How often sessions are checked for expiry, and their in-flight messages for renewal.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The broker that serves clients now. `None`: this node does not.
@@ -51,7 +51,7 @@ impl LocalBroker {
                 broker.end_session(session, SessionEnd::Expired);
             }
             for session in broker.sessions.all() {
-                session.leases.renew(&broker.service, session.connection());
+                session.in_flight.renew(&broker.service, session.connection());
             }
         }
         drop(publication);
@@ -74,7 +74,7 @@ impl LocalBroker {
     }
 
     pub(crate) fn has_other_brokers(&self) -> bool {
-        self.view().names.len() > 1
+        self.view().brokers.len() > 1
     }
 
     /// Returns the caller's session, and notes that the client is alive. A new client gets a new session.
@@ -104,7 +104,7 @@ impl LocalBroker {
         session.end(end);
         let call = Call { broker: self.clone(), session, deadline: None, subscription: None, handler_error: None };
         call.service().disconnect(call.connection());
-        call.session.leases.release(call.service(), call.connection(), end);
+        call.session.in_flight.release(call.service(), call.connection(), end);
     }
 }
 

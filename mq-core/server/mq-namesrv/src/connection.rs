@@ -1,5 +1,5 @@
 //! One connection: reads requests and writes responses. Only a response that waits for the controller is overtaken by
-//! later ones. Does not know what the requests mean.
+//! later ones.
 
 use std::io;
 use std::net::SocketAddr;

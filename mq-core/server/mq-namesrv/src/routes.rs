@@ -1,5 +1,4 @@
-//! The route table: which broker serves which topic, and which brokers are alive. Knows no sockets, clocks or wire
-//! format.
+//! The route table: which broker serves which topic, and which brokers are alive.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The numbers that a name server reports about itself. It knows no format of metrics.
+//! The numbers that a name server reports about itself.
 
 use std::sync::Arc;
 

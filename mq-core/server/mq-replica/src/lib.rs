@@ -1,5 +1,4 @@
-//! Copies a master's commit log to its slaves, and decides what is committed. It knows no topics and no requests of
-//! clients.
+//! Copies a master's commit log to its slaves, and decides what is committed.
 //!
 //! A [`ReplicationMaster`] sends durable bytes to each slave, and `in_sync` turns their acknowledgements into the
 //! store's committed mark. A [`ReplicationSlave`] writes these bytes to its store and acknowledges what is on its disk.

@@ -67,9 +67,9 @@ enum StoreSubcommand {
         /// Leave out what was stored after this time: `30m` (ago), milliseconds, or `2026-11-21T12:00:00+08:00`.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         until: Option<UnixMillis>,
-        /// The history to restore, instead of the newest one. Each restore and each fork begins a history.
+        /// The branch to restore, instead of the newest one. Each restore and each fork begins a branch.
         #[arg(long, value_name = "ID")]
-        history: Option<String>,
+        branch: Option<String>,
         /// Download the whole unexpired log, and not only the part that the broker had on its disk.
         #[arg(long)]
         whole_log: bool,
@@ -82,8 +82,8 @@ pub(crate) fn run(command: &StoreCommand) -> Result<OutputTable> {
         StoreSubcommand::Verify { store } => verify(&settings::load(store)?),
         StoreSubcommand::Rebuild { store, skip_damaged } => rebuild(&settings::load(store)?, *skip_damaged),
         StoreSubcommand::Repair { store, namesrv, security } => repair(store, namesrv.as_deref(), security),
-        StoreSubcommand::Restore { store, until, history, whole_log } => {
-            let options = RestoreOptions { until: *until, history: history.clone(), whole_log: *whole_log };
+        StoreSubcommand::Restore { store, until, branch, whole_log } => {
+            let options = RestoreOptions { until: *until, branch: branch.clone(), whole_log: *whole_log };
             restore(&settings::load(store)?, options)
         }
     }
@@ -151,13 +151,13 @@ fn repair(
 fn restore(config: &BrokerConfig, options: RestoreOptions) -> Result<OutputTable> {
     let directory = config.store_root.display();
     let restoring = async { Ok(Box::pin(mq_broker::restore(config, options)).await?) };
-    let RestoreReport { history, start, end, last_store_time, warnings } =
+    let RestoreReport { branch, start, end, last_store_time, warnings } =
         crate::block_on(restoring).with_context(|| format!("{directory} is not restored"))?;
     config.save_names();
     let time = Timestamp::from_millisecond(last_store_time.0).unwrap_or_default();
     let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
     let mut lines = vec![
-        format!("{directory} has log offsets {start}..{end} of history {history}"),
+        format!("{directory} has log offsets {start}..{end} of branch {branch}"),
         format!("the last restored record was stored at {time}; anything later is not in this store"),
     ];
     lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
@@ -170,7 +170,7 @@ fn restore(config: &BrokerConfig, options: RestoreOptions) -> Result<OutputTable
     lines.push(next_step.to_owned());
     let document = json!({
         "store": directory.to_string(),
-        "history": history,
+        "branch": branch,
         "logFrom": start,
         "logTo": end,
         "lastStoredAt": last_store_time,

@@ -1,5 +1,5 @@
 //! Finds the file lengths of an existing store. The run that created the store chose them. The configured lengths apply
-//! only where there are no files yet. Knows names, lengths and free room, not contents.
+//! only where there are no files yet. It looks at file names, lengths and free room, and reads no contents.
 //!
 //! A file that lost its end, or was incomplete when the power failed, must not decide the length. So a length counts
 //! only if another file follows, or if the file ends with unused room.

@@ -1,11 +1,11 @@
-//! The commit log, consume queues and recovery in Apache RocketMQ's disk format. Synchronous; knows no sockets.
+//! The commit log, consume queues and recovery in Apache RocketMQ's disk format. All calls are synchronous.
 //!
 //! [`Store::append`] writes groups of messages to the log and returns their places. A message is acknowledged once the
 //! high watermark ([`Store::high_watermark`], [`StoreListener::high_watermark`]) has passed its end. It is readable
 //! once the visible mark has. A slave's store takes its master's bytes with [`Store::receive`] instead.
 //!
-//! The store knows records and queues but no rules of topics: [`DispatchRules`] says what a record means for its
-//! queue entry. `docs/reference/format.md` draws the files.
+//! The caller's [`DispatchRules`] say what a record means for its queue entry. `docs/reference/format.md` draws the
+//! files.
 
 mod append;
 pub mod backend;

@@ -1,4 +1,4 @@
-//! Steps through the records of the commit log. Knows segments and records, but not which records are visible.
+//! Steps through the records of the commit log. The caller decides which of them are visible.
 
 use bytes::Bytes;
 use mq_protocol::ids::LogOffset;

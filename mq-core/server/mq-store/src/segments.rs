@@ -1,4 +1,5 @@
-//! The files of the commit log: contiguous, of equal length, preallocated. Knows positions, not records.
+//! The files of the commit log: contiguous, of equal length, preallocated. They are addressed by log offset, and hold
+//! plain bytes.
 
 use std::ops::Range;
 use std::sync::Arc;

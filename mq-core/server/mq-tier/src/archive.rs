@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::error::TierError;
-use crate::format::names::HistoryId;
+use crate::format::object_keys::BranchId;
 use crate::options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, LogRules};
 use crate::read::{ArchiveView, KeyQuery, ReadAhead};
 use crate::remote::bucket::Bucket;
@@ -67,26 +67,26 @@ impl Archive {
         Ok(Self(Arc::new(ArchiveInner { context, writer, read_ahead, open_reads, damaged_reads: AtomicU64::new(0) })))
     }
 
-    /// Returns true if this store has followed a history, or was restored from one.
+    /// Returns true if this store has followed a branch, or was restored from one.
     pub fn is_pinned(backend: &dyn Backend) -> io::Result<bool> {
         Pin::exists(backend)
     }
 
-    /// Returns the id of the newest history that this node or its master has followed. Makes no request.
+    /// Returns the id of the newest branch that this node or its master has followed. Makes no request.
     #[must_use]
-    pub fn known_history(&self) -> Option<String> {
-        self.0.context.known_history().map(String::from)
+    pub fn known_branch(&self) -> Option<String> {
+        self.0.context.known_branch().map(String::from)
     }
 
-    /// Takes the [`Self::known_history`] of the master. A bucket without that history is then a conflict, and not a new
+    /// Takes the [`Self::known_branch`] of the master. A bucket without that branch is then a conflict, and not a new
     /// archive.
-    pub fn expect_history(&self, id: Option<&str>) {
+    pub fn expect_branch(&self, id: Option<&str>) {
         let context = &self.0.context;
-        context.progress.lock().expected = id.and_then(HistoryId::parse);
+        context.progress.lock().expected = id.and_then(BranchId::parse);
         context.is_stale.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if the bucket lacks the expected history, and this node has never followed one.
+    /// Returns true if the bucket lacks the expected branch, and this node has never followed one.
     #[must_use]
     pub fn is_wrong_bucket(&self) -> bool {
         self.0.context.progress.lock().is_wrong_bucket
@@ -103,7 +103,7 @@ impl Archive {
         self.report(self.0.writer.lock().await.flush().boxed().await)
     }
 
-    /// Begins a new history behind the last part that equals this log. Only a leader calls it.
+    /// Begins a new branch behind the last part that equals this log. Only a leader calls it.
     pub async fn fork(&self) -> Result<(), TierError> {
         self.report(self.0.writer.lock().await.fork().boxed().await)
     }
@@ -149,13 +149,13 @@ impl Archive {
         let progress = context.progress.lock().clone();
         let view = progress.view.as_deref();
         ArchiveStatus {
-            history: view.map(|view| view.catalog.manifest.id().to_string()),
-            start: view.map_or(LogOffset::ZERO, |view| view.catalog.start()),
-            parts_end: view.map_or(LogOffset::ZERO, |view| view.catalog.end()),
+            branch: view.map(|view| view.part_index.manifest.id().to_string()),
+            start: view.map_or(LogOffset::ZERO, |view| view.part_index.start()),
+            parts_end: view.map_or(LogOffset::ZERO, |view| view.part_index.end()),
             uploaded_end: progress.uploaded_end,
             oldest_time: view.and_then(|view| view.oldest.as_ref()).map(|oldest| oldest.directory.oldest),
             pending_since: context.time_at(progress.uploaded_end.max(context.store.min_local())),
-            gaps: view.map_or(0, |view| view.catalog.manifest.gaps),
+            gaps: view.map_or(0, |view| view.part_index.manifest.gaps),
             cache_bytes: context.cache.used_bytes(),
             cache_hits: context.cache.hits.load(Ordering::Relaxed),
             cache_misses: context.cache.misses.load(Ordering::Relaxed),
@@ -239,7 +239,7 @@ impl Archive {
         let progress = context.progress.lock();
         let min_local = context.store.min_local();
         // A new replica's log may begin behind its last listing. Readers would take the parts between them for a gap.
-        let parts_end = progress.view.as_ref().map_or(LogOffset::ZERO, |view| view.catalog.end());
+        let parts_end = progress.view.as_ref().map_or(LogOffset::ZERO, |view| view.part_index.end());
         let is_current = min_local <= parts_end.max(progress.listed_min_local).max(progress.removable_until);
         let is_empty = progress.is_empty && progress.expected.is_none();
         if (is_current && (progress.view.is_some() || is_empty)) || min_local == LogOffset::ZERO {
@@ -269,7 +269,7 @@ impl Archive {
             Err(error) if error.is_damage() => error,
             other => return other,
         };
-        if self.bucket().expired(view.catalog.manifest.id()).boxed().await? > view.catalog.expired {
+        if self.bucket().expired(view.part_index.manifest.id()).boxed().await? > view.part_index.expired {
             return Err(self.bucket().not_ready());
         }
         self.0.damaged_reads.fetch_add(1, Ordering::Relaxed);

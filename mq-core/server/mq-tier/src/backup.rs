@@ -1,4 +1,4 @@
-//! Reads a history without a store, for a restore and for `mq tier verify`. It never writes to the bucket.
+//! Reads a branch without a store, for a restore and for `mq tier verify`. It never writes to the bucket.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use futures_util::{FutureExt, StreamExt, stream};
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_store::Backend;
 
+use crate::branch::first_overlap;
 use crate::error::TierError;
-use crate::format::names::{LogObject, ObjectKind};
+use crate::format::object_keys::{LogObject, ObjectKind};
 use crate::format::records::Records;
-use crate::history::first_overlap;
 use crate::remote::bucket::Bucket;
 use crate::remote::cache::CachedBucket;
-use crate::remote::catalog::Catalog;
+use crate::remote::part_index::PartIndex;
 use crate::write::pin::Pin;
 
 /// How many objects are downloaded and decoded at once.
@@ -35,11 +35,11 @@ pub struct VerifyReport {
     pub errors: Vec<TierError>,
 }
 
-/// One history, as it was listed by [`Backup::open`].
+/// One branch, as it was listed by [`Backup::open`].
 pub struct Backup {
-    catalog: Catalog,
-    history: String,
-    older_history: Option<String>,
+    part_index: PartIndex,
+    branch: String,
+    older_branch: Option<String>,
     /// The tails that reach beyond the parts.
     tails: Vec<LogObject>,
 }
@@ -51,18 +51,18 @@ struct Extent {
 }
 
 impl Backup {
-    /// Opens the named history, or the newest one.
-    pub async fn open(bucket: Bucket, history: Option<&str>) -> Result<Self, TierError> {
-        Self::list(bucket, history).boxed().await
+    /// Opens the named branch, or the newest one.
+    pub async fn open(bucket: Bucket, branch: Option<&str>) -> Result<Self, TierError> {
+        Self::list(bucket, branch).boxed().await
     }
 
-    async fn list(bucket: Bucket, history: Option<&str>) -> Result<Self, TierError> {
-        let histories = bucket.histories().await?;
-        let found = histories.iter().copied().rfind(|listed| history.is_none_or(|id| listed.id.to_string() == id));
-        let object = history.map_or_else(|| bucket.to_string(), |id| bucket.locate(id));
-        let manifest = bucket.manifest(found.ok_or(TierError::NoHistory { object })?).await?;
+    async fn list(bucket: Bucket, branch: Option<&str>) -> Result<Self, TierError> {
+        let branches = bucket.branches().await?;
+        let found = branches.iter().copied().rfind(|listed| branch.is_none_or(|id| listed.id.to_string() == id));
+        let object = branch.map_or_else(|| bucket.to_string(), |id| bucket.locate(id));
+        let manifest = bucket.manifest(found.ok_or(TierError::NoBranch { object })?).await?;
         let id = manifest.id();
-        let older_history = histories.iter().rfind(|listed| listed.id < id).map(|listed| listed.id.to_string());
+        let older_branch = branches.iter().rfind(|listed| listed.id < id).map(|listed| listed.id.to_string());
         let mut tails = bucket.tails(id).await?;
         let mut end = manifest.own.start;
         for folder in bucket.folders(id).await?.into_iter().rev() {
@@ -75,40 +75,40 @@ impl Backup {
         let listed_end = end.max(expired);
         tails.retain(|tail| tail.log.end > listed_end);
         let cache = Arc::new(CachedBucket::new(bucket, 0));
-        let catalog = Catalog { cache, manifest: Arc::new(manifest), expired, listed_end, recent: Arc::default() };
-        Ok(Self { catalog, history: id.to_string(), older_history, tails })
+        let part_index = PartIndex { cache, manifest: Arc::new(manifest), expired, listed_end, recent: Arc::default() };
+        Ok(Self { part_index, branch: id.to_string(), older_branch, tails })
     }
 
     fn bucket(&self) -> &Bucket {
-        &self.catalog.cache.bucket
+        &self.part_index.cache.bucket
     }
 
     #[must_use]
-    pub fn history(&self) -> &str {
-        &self.history
+    pub fn branch(&self) -> &str {
+        &self.branch
     }
 
-    /// The id of the history before this one, if the bucket has one.
+    /// The id of the branch before this one, if the bucket has one.
     #[must_use]
-    pub fn older_history(&self) -> Option<&str> {
-        self.older_history.as_deref()
+    pub fn older_branch(&self) -> Option<&str> {
+        self.older_branch.as_deref()
     }
 
     #[must_use]
     pub fn segment_bytes(&self) -> u64 {
-        self.catalog.manifest.segment_bytes
+        self.part_index.manifest.segment_bytes
     }
 
     /// The log that has not expired, with tails. It may contain gaps.
     #[must_use]
     pub fn range(&self) -> Range<LogOffset> {
-        self.catalog.start()..self.tails.iter().map(|tail| tail.log.end).fold(self.catalog.end(), LogOffset::max)
+        self.part_index.start()..self.tails.iter().map(|tail| tail.log.end).fold(self.part_index.end(), LogOffset::max)
     }
 
     /// The lowest offset from which the log has no gap up to `end`.
     #[must_use]
     pub fn contiguous_start(&self, end: LogOffset) -> LogOffset {
-        let spans = self.catalog.manifest.spans_in(self.catalog.expired..end);
+        let spans = self.part_index.manifest.spans_in(self.part_index.expired..end);
         spans.iter().rev().fold(end, |start, span| if span.end == start { span.start } else { start })
     }
 
@@ -165,7 +165,7 @@ impl Backup {
         if object.kind == ObjectKind::Tail {
             return Ok(range.end);
         }
-        Ok(object.log.start.plus(self.catalog.cache.directory(object).await?.record_bytes.into()))
+        Ok(object.log.start.plus(self.part_index.cache.directory(object).await?.record_bytes.into()))
     }
 
     /// Returns the raw log of a range in order, in chunks that do not cross segments. A gap is an error.
@@ -202,14 +202,14 @@ impl Backup {
 
     /// Returns true if a running broker has expired a range since the listing, or has replaced its tail by a part.
     async fn was_deleted(&self, range: &Range<LogOffset>, object: Option<LogObject>) -> Result<bool, TierError> {
-        let now = Self::list(self.bucket().clone(), Some(&self.history)).await?.catalog;
+        let now = Self::list(self.bucket().clone(), Some(&self.branch)).await?.part_index;
         let is_tail = object.is_some_and(|object| object.kind == ObjectKind::Tail);
         Ok(range.end <= if is_tail { now.end() } else { now.expired })
     }
 
-    /// Returns the conflict if two logs have written this history.
+    /// Returns the conflict if two logs have written this branch.
     async fn overlap(&self) -> Result<Option<TierError>, TierError> {
-        let id = self.catalog.manifest.id();
+        let id = self.part_index.manifest.id();
         for folder in self.bucket().folders(id).await? {
             if let Some(part) = first_overlap(&self.bucket().parts(id, folder).await?) {
                 let reason = "overlaps a part of another log".into();
@@ -219,11 +219,11 @@ impl Backup {
         Ok(None)
     }
 
-    /// Writes the state file that makes the first leader of a restored log fork this history. The fork finds its place by
+    /// Writes the state file that makes the first leader of a restored log fork this branch. The fork finds its place by
     /// comparing the log, which ends at `end`.
     pub fn mark_restored(&self, backend: &dyn Backend, end: LogOffset) -> Result<(), TierError> {
-        tracing::info!(history = self.history, %end, "the log was restored");
-        Pin { history: self.catalog.manifest.id(), restored_end: Some(end) }.write(backend)
+        tracing::info!(branch = self.branch, %end, "the log was restored");
+        Pin { branch: self.part_index.manifest.id(), restored_end: Some(end) }.write(backend)
     }
 
     fn download(&self, range: Range<LogOffset>) -> BoxStream<'_, (Extent, Result<Bytes, TierError>)> {
@@ -254,21 +254,21 @@ impl Backup {
     }
 
     async fn extent_at(&self, at: LogOffset, end: LogOffset) -> Result<Extent, TierError> {
-        let archived = self.catalog.manifest.skip_gap(at.max(self.catalog.expired));
+        let archived = self.part_index.manifest.skip_gap(at.max(self.part_index.expired));
         if archived > at || at >= self.range().end {
             let end = if archived > at { archived.min(end) } else { end };
             return Ok(Extent { range: at..end, source: Err(TierError::Gap { start: at, end }) });
         }
         let tails = || self.tails.iter().filter(|tail| tail.log.end > at).copied();
-        let next = match self.catalog.part_from(at, end).await? {
+        let next = match self.part_index.part_from(at, end).await? {
             Some(part) => Some(part),
             None => tails().filter(|tail| tail.log.start <= at).max_by_key(|tail| tail.log.end).or(tails().next()),
         };
         if let Some(object) = next.filter(|object| object.log.start <= at) {
             return Ok(Extent { range: at..object.log.end.min(end), source: Ok(object) });
         }
-        let end = next.map_or(end, |next| next.log.start.min(end)).min(self.catalog.manifest.span_from(at).end);
-        let missing = self.catalog.missing(at..end).unwrap_or(TierError::Gap { start: at, end });
+        let end = next.map_or(end, |next| next.log.start.min(end)).min(self.part_index.manifest.span_from(at).end);
+        let missing = self.part_index.missing(at..end).unwrap_or(TierError::Gap { start: at, end });
         Ok(Extent { range: at..end, source: Err(missing) })
     }
 }

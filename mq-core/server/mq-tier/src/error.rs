@@ -49,10 +49,10 @@ pub enum TierError {
     #[error("the search needs too many footers from {bucket}; repeat it with a shorter time window")]
     WindowTooLong { bucket: String },
     #[error(
-        "{object} has no history; check the bucket, the history's id, brokerClusterName and brokerName, which is the \
+        "{object} has no branch; check the bucket, the branch's id, brokerClusterName and brokerName, which is the \
          host name unless it is set"
     )]
-    NoHistory { object: String },
+    NoBranch { object: String },
     #[error("the log from {start} to {end} is not in the archive; choose a range without this gap")]
     Gap { start: LogOffset, end: LogOffset },
 }

@@ -1,16 +1,16 @@
 //! Archives a commit log in object storage, reads messages from there, and gives the log back for a restore.
 //!
-//! [`Archive`] belongs to a running store, and [`Backup`] reads a bucket without one. The crate knows records and
-//! queues but no rules of topics: [`LogRules`] says what a control record means. `docs/design/tiering.md` has the
-//! reasons, and `docs/reference/format.md` draws the objects.
+//! [`Archive`] belongs to a running store, and [`Backup`] reads a bucket without one. The caller's [`LogRules`]
+//! say what a control record means. `docs/design/tiering.md` has the reasons, and `docs/reference/format.md` draws
+//! the objects.
 //!
-//! Each module imports only those above it in this list. `format` and `history` do no IO.
+//! Each module imports only those above it in this list. `format` and `branch` do no IO.
 //!
 //! ```text
 //! error, options   the public plain types
-//! format/          names, part boundaries, and the bytes of parts, tails and footers
-//! history          manifests, and what a listing means
-//! remote/          requests to the bucket, the caches, and the catalog of a history's parts
+//! format/          object keys, part boundaries, and the bytes of parts, tails and footers
+//! branch           manifests, and what a listing means
+//! remote/          requests to the bucket, the caches, and the index of a branch's parts
 //! read/            reads by queue, time, log offset and key
 //! write/           compares the bucket with the log, uploads, forks and expires
 //! archive, backup  the two entry points
@@ -18,9 +18,9 @@
 
 mod archive;
 mod backup;
+mod branch;
 mod error;
 mod format;
-mod history;
 mod options;
 mod read;
 mod remote;

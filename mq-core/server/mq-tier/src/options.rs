@@ -11,9 +11,9 @@ use crate::error::TierError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveOptions {
-    /// A part ends once it has this much log, at most 256 MiB. A history keeps the value that it began with.
+    /// A part ends once it has this much log, at most 256 MiB. A branch keeps the value that it began with.
     pub part_bytes: u64,
-    /// A part ends before a record that is this much newer than its first. A history keeps the value that it began with.
+    /// A part ends before a record that is this much newer than its first. A branch keeps the value that it began with.
     pub part_span: Duration,
     /// How long committed bytes may wait for their upload, and how often a node lists the bucket.
     pub tail_interval: Duration,
@@ -63,7 +63,7 @@ pub struct ArchivedRecord {
 
 #[derive(Clone, Debug, Default)]
 pub struct ArchiveStatus {
-    pub history: Option<String>,
+    pub branch: Option<String>,
     /// The first log offset that has not expired.
     pub start: LogOffset,
     pub parts_end: LogOffset,

@@ -12,7 +12,7 @@ apache_servers := $(target)/apache/fetched $(target)/apache-proxy/fetched
 python_environments := $(patsubst %,$(target)/%/installed,cpp-clients grpc-python patroni seekdb)
 node_packages := $(target)/node-clients/installed $(target)/grpc-node/installed
 
-.PHONY: all java grpc-java apache drivers spellings bench-apache bench-cluster bench-languages bench-names bench-txn
+.PHONY: all java grpc-java apache drivers spellings bench-apache bench-cluster bench-languages bench-multi-broker bench-txn
 
 all: apache drivers $(test_jars) $(python_environments) $(node_packages) $(target)/go-clients/go-clients \
 	$(target)/grpc-go/scenarios $(target)/grpc-rust/debug/scenarios $(target)/grpc-java-5.0.3/rocketmq-client-java-5.0.3.jar
@@ -20,7 +20,7 @@ java: $(target)/java-clients/java-clients.jar
 grpc-java: $(target)/grpc-java/grpc-java.jar
 apache: $(apache_servers)
 
-bench-apache bench-names: apache
+bench-apache bench-multi-broker: apache
 bench-cluster: apache java
 bench-languages: apache drivers $(target)/bench-spring/bench-spring.jar
 bench-txn: apache $(target)/bench-txn/bench-txn.jar

@@ -1,5 +1,4 @@
-//! One connection that sends and reads frames for a test. It knows no request code, and panics where a test cannot go
-//! on.
+//! One connection that sends and reads frames for a test. It panics where a test cannot go on.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,6 +1,6 @@
 //! What the tests of every crate share: waiting for a condition, seeds, frame clients, test servers, a proxy and golden files.
 //!
-//! It knows no broker, so the crates below `mq-testkit` can use it, too.
+//! It does not depend on the broker, so the crates below `mq-testkit` can use it, too.
 
 #![allow(clippy::disallowed_types, reason = "the blocking client has no runtime, so it cannot use mq-net")]
 

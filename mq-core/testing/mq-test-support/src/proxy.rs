@@ -1,5 +1,5 @@
-//! A TCP proxy that injects faults between a client and a real server. It knows no protocol, so TLS passes through. A test that
-//! needs a fault at certain bytes gives it a filter.
+//! A TCP proxy that injects faults between a client and a real server. It copies bytes without decoding them, so TLS
+//! passes through. A test that needs a fault at certain bytes gives it a filter.
 
 use std::future::pending;
 use std::io;

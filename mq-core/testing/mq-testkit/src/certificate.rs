@@ -1,5 +1,4 @@
 //! A TLS certificate for a server on loopback, signed by an authority that exists only for one test.
-//! Knows nothing of the server that presents it.
 
 use std::fs::File;
 use std::io::Write;

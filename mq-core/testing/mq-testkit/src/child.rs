@@ -1,5 +1,5 @@
 //! A child process of a test that logs into a file: waits until it is ready, stops it on request, and kills it with
-//! SIGKILL when dropped. Knows nothing of its purpose.
+//! SIGKILL when dropped.
 
 use std::fs::File;
 use std::path::PathBuf;

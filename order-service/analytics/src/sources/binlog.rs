@@ -1,4 +1,4 @@
-//! Reads the events of a binary log of MySQL or MariaDB into changes, transaction by transaction. Knows no connection.
+//! Reads the events of a binary log of MySQL or MariaDB into changes, transaction by transaction.
 
 use std::io::{self, Read};
 

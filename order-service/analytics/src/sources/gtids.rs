@@ -89,14 +89,14 @@ impl Gtids {
         }
     }
 
-    /// Returns true if a server has all these transactions, as MySQL's `GTID_SUBSET` does. `history` is MySQL's
+    /// Returns true if a server has all these transactions, as MySQL's `GTID_SUBSET` does. `executed` is MySQL's
     /// `gtid_executed`, or MariaDB's `gtid_binlog_state`, which has the last transaction of each server in each domain.
-    pub(super) fn is_subset_of(&self, history: &str) -> bool {
+    pub(super) fn is_subset_of(&self, executed: &str) -> bool {
         match self {
-            Gtids::MySql(_) => Gtids::mysql(history).is_some_and(|executed| executed.contains(self)),
+            Gtids::MySql(_) => Gtids::mysql(executed).is_some_and(|gtids| gtids.contains(self)),
             // A promoted replica uses the numbers of the transactions that it lacks, so the server has to be the same.
             Gtids::MariaDb(last) => last.values().all(|ours| {
-                let mut logged = parts(history).filter_map(DomainGtid::parse);
+                let mut logged = parts(executed).filter_map(DomainGtid::parse);
                 logged
                     .any(|gtid| gtid.domain == ours.domain && gtid.server == ours.server && gtid.number >= ours.number)
             }),
@@ -151,16 +151,16 @@ mod tests {
     }
 
     #[test]
-    fn position_is_a_subset_only_of_a_history_with_all_its_transactions() {
+    fn position_is_a_subset_only_of_an_executed_set_with_all_its_transactions() {
         let read = Gtids::mariadb("0-1-9").unwrap();
-        for (history, expected) in [("0-1-9", true), ("0-1-9,0-2-12", true), ("0-1-8,0-2-12", false), ("1-1-9", false)]
+        for (executed, expected) in [("0-1-9", true), ("0-1-9,0-2-12", true), ("0-1-8,0-2-12", false), ("1-1-9", false)]
         {
-            assert_eq!(read.is_subset_of(history), expected, "{history}");
+            assert_eq!(read.is_subset_of(executed), expected, "{executed}");
         }
         let read = Gtids::mysql(&format!("{SERVER}:1-9")).unwrap();
         for (numbers, expected) in [("1-9", true), ("1-12", true), ("1-8", false), ("1-4:6-12", false)] {
-            let history = format!("{SERVER}:{numbers},\n65a572a8-01ca-11f2-a50f-02fc00000001:1-20");
-            assert_eq!(read.is_subset_of(&history), expected, "{history}");
+            let executed = format!("{SERVER}:{numbers},\n65a572a8-01ca-11f2-a50f-02fc00000001:1-20");
+            assert_eq!(read.is_subset_of(&executed), expected, "{executed}");
         }
     }
 

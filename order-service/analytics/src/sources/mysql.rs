@@ -96,11 +96,11 @@ impl ChangeSource for MySqlSource {
         let mut connection = Conn::new(self.options.clone()).await.map_err(stream_error)?;
         // MySQL accepts a reader that has transactions of another server which it never got itself.
         let variable = if self.is_mariadb { "gtid_binlog_state" } else { "gtid_executed" };
-        let history = global_variable(&mut connection, variable).await?;
-        if !gtids.is_subset_of(&history) || !copied.is_subset_of(&history) {
+        let executed = global_variable(&mut connection, variable).await?;
+        if !gtids.is_subset_of(&executed) || !copied.is_subset_of(&executed) {
             return Err(FeedError::PositionLost(format!(
                 "the server lacks transactions that the store has, for example after a failover: the store is at \
-                 {position}, and {variable} is {history:?}"
+                 {position}, and {variable} is {executed:?}"
             )));
         }
         // Two readers with one id would push each other out.

@@ -1,5 +1,4 @@
 //! Reads the settings of a MySQL or MariaDB server, and decides whether its binary log has every change of the orders.
-//! Knows no event of that log.
 
 use std::collections::HashMap;
 

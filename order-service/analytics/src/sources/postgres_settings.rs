@@ -1,5 +1,4 @@
 //! Decides whether a PostgreSQL server sends every change of the orders, and says what to change if it does not.
-//! Knows no connection.
 
 use sea_orm::{IdenStatic, Iterable};
 use serde::Deserialize;

@@ -1,5 +1,6 @@
 //! Carries one replication connection to PostgreSQL over TLS. The replication client connects to a private Unix socket.
-//! The TLS is that of sqlx, so a URL means the same here as for queries. Knows no message after the request for TLS.
+//! The TLS is that of sqlx, so a URL means the same here as for queries. After the request for TLS, the tunnel only
+//! copies bytes.
 
 use std::fs::Permissions;
 use std::io::{self, ErrorKind};
@@ -33,14 +34,14 @@ pub(super) async fn open(server: &DatabaseUrlParts, port: u16) -> Result<String,
     let listener = UnixListener::bind(directory.path().join(format!(".s.PGSQL.{port}")))?;
     let path = directory.path().display().to_string();
     mq_process::spawn(async move {
-        if let Err(error) = relay(listener, directory, upstream).await {
+        if let Err(error) = proxy(listener, directory, upstream).await {
             debug!(%error, "the TLS tunnel to PostgreSQL ended");
         }
     });
     Ok(path)
 }
 
-async fn relay(listener: UnixListener, directory: TempDir, mut upstream: ServerStream) -> io::Result<()> {
+async fn proxy(listener: UnixListener, directory: TempDir, mut upstream: ServerStream) -> io::Result<()> {
     let (mut client, _) = timeout(ACCEPT_TIMEOUT, listener.accept()).await??;
     drop((listener, directory));
     copy_bidirectional(&mut client, &mut upstream).await.map(drop)

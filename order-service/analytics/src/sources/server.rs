@@ -1,5 +1,4 @@
 //! Takes the URL of a database server apart, as sqlx reads it, for the libraries that follow its log.
-//! Knows no connection.
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;

@@ -1,5 +1,5 @@
 //! Calls [Stripe's API](https://docs.stripe.com/api): PaymentIntents, refunds, events and webhooks. The simulator serves the same
-//! subset. Knows no orders and no tables.
+//! subset.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Server-sent events that get through nginx, each with one JSON value. Knows nothing of their contents.
+//! Server-sent events that get through nginx, each with one JSON value.
 
 use std::marker::PhantomData;
 use std::time::Duration;

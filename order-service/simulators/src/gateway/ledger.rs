@@ -1,4 +1,4 @@
-//! Moves money: creates, confirms, cancels and refunds payments. Each change and its event are one transaction. Knows no HTTP.
+//! Moves money: creates, confirms, cancels and refunds payments. Each change and its event are one transaction.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! A simulated payment gateway, with its own process and database. It serves the subset of Stripe's API that the shop uses, and
-//! repeats each webhook until the merchant has accepted it. Its database decides whether an order is paid. Knows no orders.
+//! repeats each webhook until the merchant has accepted it. Its database decides whether an order is paid.
 
 mod api;
 mod checkout;

@@ -1,5 +1,5 @@
-//! Simulated third parties in one process: a carrier of parcels, and a provider of SMS and push messages. They know no orders
-//! of the shop but by their ids.
+//! Simulated third parties in one process: a carrier of parcels, and a provider of SMS and push messages. They see only
+//! the ids of the shop's orders.
 
 mod carrier;
 mod faults;

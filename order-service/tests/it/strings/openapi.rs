@@ -1,4 +1,4 @@
-//! Finds the strings of the requests in an OpenAPI document, and puts values into them. It knows no service.
+//! Finds the strings of the requests in an OpenAPI document, and puts values into them.
 
 use std::collections::BTreeMap;
 

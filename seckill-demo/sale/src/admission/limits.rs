@@ -1,4 +1,4 @@
-//! Limits how many requests a user, and an address, may send in a second. Knows no HTTP.
+//! Limits how many requests a user, and an address, may send in a second.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU32;

@@ -1,5 +1,4 @@
-//! Decides who may try to buy: whoever has solved a proof of work gets a ticket, and each ticket buys once. Knows neither the
-//! gate nor the queue.
+//! Decides who may try to buy: whoever has solved a proof of work gets a ticket, and each ticket buys once.
 
 pub mod limits;
 pub mod proofs;

@@ -1,5 +1,5 @@
 //! The connection to the flash sale's Redis: a single server, a master with replicas or sentinels, or a cluster. It follows
-//! failovers, and never repeats a command that Redis may have executed. Knows no sales.
+//! failovers, and never repeats a command that Redis may have executed.
 
 mod discovery;
 mod error;

@@ -1,6 +1,6 @@
 //! The gate of a sale admits buyers by atomic scripts in Redis. Redis may lose the gate, but must not return a wrong
 //! one. So a gate is only valid on the master where it was built (`replid`), and for one epoch of the sale.
-//! Otherwise it is closed. Reservations do not expire: `settle` ends each of them, once. Knows neither queue nor database.
+//! Otherwise it is closed. Reservations do not expire: `settle` ends each of them, once.
 //!
 //! The braces keep the keys of a sale on one shard of a cluster.
 //!

@@ -1,5 +1,4 @@
 //! The gate's Lua scripts, and how they are called. Each script documents its keys and arguments, and has only keys of one sale.
-//! Knows no replies.
 
 use std::sync::LazyLock;
 

@@ -15,7 +15,7 @@ use mq_client::Producer;
 use mq_test_support::try_eventually;
 use mq_testkit::cluster::{Cluster, ClusterOptions, FAST};
 use mq_testkit::redis::RedisServer;
-use order_service::orders::catalogue::{Catalogue, NewProduct};
+use order_service::orders::products::{NewProduct, Products};
 use order_service::orders::service::{self, OrderServiceOptions};
 use order_service::orders::tables::order;
 use reqwest::{Client, RequestBuilder, Response};
@@ -112,10 +112,10 @@ impl TestSaleShop {
             close_after,
         };
         let orders_db = context.db.clone();
-        let catalogue = Catalogue::new(orders_db.clone());
+        let products = Products::new(orders_db.clone());
         let orders = Box::pin(service::open(context, options)).await.unwrap();
         let phone = NewProduct { name: "A phone".into(), price_minor: 99_900, currency: None, total_units: 1_000_000 };
-        catalogue.put("phone", phone).await.unwrap();
+        products.put("phone", phone).await.unwrap();
         tokio::spawn(orders.run(listener.into(), shutdown.clone()));
         let (listener, url) = listen().await;
         let ahead_ms = Arc::<AtomicI64>::default();

@@ -1,6 +1,6 @@
 import { type Text, useText } from "@checkback/ui";
 
-/** The names of the demo's products. The catalogue has one language. */
+/** The names of the demo's products. The shop stores them in one language. */
 const PRODUCTS = new Map<string, Text>([
   ["tea", ["Green tea", "绿茶"]],
   ["book", ["A thick book", "一本厚书"]],

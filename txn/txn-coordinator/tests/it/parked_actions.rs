@@ -100,8 +100,8 @@ fn parked_copy_keeps_reason_and_history_after_a_restart() {
     harness.store.flush().unwrap();
     for restarted in [false, true] {
         let rows = parked(&harness);
-        let history: Vec<_> = rows.iter().map(|row| (&*row.summary.transaction_id, row.reason.as_deref())).collect();
-        assert_eq!(history, [("a", Some("no verdict")), ("b", Some("no known checker connected"))]);
+        let reasons: Vec<_> = rows.iter().map(|row| (&*row.summary.transaction_id, row.reason.as_deref())).collect();
+        assert_eq!(reasons, [("a", Some("no verdict")), ("b", Some("no known checker connected"))]);
         assert_eq!(rows.iter().map(|row| row.half).collect::<Vec<_>>(), [Some(HalfOffset(0)), Some(HalfOffset(1))]);
         let row = &rows[0];
         let client = row.summary.client.as_deref();

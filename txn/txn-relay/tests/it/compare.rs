@@ -171,7 +171,7 @@ async fn comparison_fails_without_all_the_facts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_of_a_stopped_broker_name_are_not_called_lost() {
+async fn transactions_of_a_stopped_broker_are_not_called_lost() {
     let first = cluster().await;
     let second = Cluster::start_with(ClusterOptions::default(), None, |config| {
         config.broker_name = "second".into();

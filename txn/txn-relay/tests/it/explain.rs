@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, Producer, PushConsumer};
 use mq_test_support::{TIMEOUT, eventually, matching};
-use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
 use mq_testkit::relay::RelayProcess;
 use mq_testkit::scaling::put_topic;
 use mq_testkit::security::UserTarget;
@@ -48,7 +48,8 @@ impl Operator {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_row_is_shown_to_the_users_who_may_read_its_topic() {
-    let cluster = NamesCluster::start(NamesOptions { secure: true, ..NamesOptions::default() }).unwrap();
+    let cluster =
+        MultiBrokerCluster::start(MultiBrokerOptions { secure: true, ..MultiBrokerOptions::default() }).unwrap();
     put_topic(&cluster, TOPIC, 1).unwrap();
     let security = cluster.security().unwrap();
     let target = UserTarget::NameServer(cluster.name_server());

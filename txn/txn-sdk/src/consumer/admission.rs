@@ -1,4 +1,4 @@
-//! Writes the inbox rows of a batch, and finds out which of its messages are new. Knows no handler.
+//! Writes the inbox rows of a batch, and finds out which of its messages are new. Handlers run in `exactly_once`.
 //!
 //! Usually all messages are new, and one insert proves it. No portable statement says which rows were skipped, so a batch
 //! with a known message is inserted again row by row.

@@ -1,4 +1,4 @@
-//! The consumer without an inbox. It acknowledges a message after its handler has succeeded. Knows no database.
+//! The consumer without an inbox. It acknowledges a message after its handler has succeeded, and uses no database.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The guarantee of a consumer without an inbox: a handler gets each message **at least once**.
 ///
 /// A message may come again after its handler has succeeded, for example after a crash or a rebalance. Even
-/// [in order](Consumer::in_order), such a copy may follow later messages of its key. So the handler must be idempotent. All
-/// copies have the same [idempotency key](super::Msg::idempotency_key), which you can pass to a partner.
+/// [in order](Consumer::in_order), such a copy may follow later messages of its key. The handler must be idempotent. All
+/// copies share one [idempotency key](super::Msg::idempotency_key), which you can pass to a partner.
 ///
 /// ```no_run
 /// # use txn_sdk::{Consumer, Msg, Subscription};

@@ -1,5 +1,5 @@
-//! Divides messages into batches, and decides what follows a failure. A single message is a batch of one. Knows no broker
-//! and no database.
+//! Divides messages into batches, and decides what follows a failure. A single message is a batch of one. The
+//! consumer's mode does the database work, and `run` connects to the brokers.
 
 use std::{
     collections::{HashSet, VecDeque},

@@ -47,8 +47,8 @@ impl<D: Database, S> Consumer<Inbox<D>, S> {
         join_all(rounds).await.into_iter().sum()
     }
 
-    /// Handles a message once more although it had its effect, to repair something. `mq admin message repeat` has a running
-    /// consumer do this. It finds the messages, shows them first and writes an audit line.
+    /// Handles a message again although it already took effect, to repair something. `mq admin message repeat` asks a running
+    /// consumer to do this. That command finds the messages, shows them first and writes an audit line.
     pub async fn repeat(&self, message: ReceivedMessage) -> DeliveryResult {
         self.deliver(ReceivedMessage { repeats: true, ..message }).await
     }

@@ -139,7 +139,7 @@ macro_rules! handler_methods {
 
         /// Handles 1 to [`max_batch`](Consumer::max_batch) messages in one call, and with an inbox in one transaction. Set
         /// [`linger`](Consumer::linger) to wait for more. A failed batch is split until the bad message is alone, so the handler
-        /// gets the others again. Only the bad message uses a retry. [In order](Consumer::in_order), a batch may have several keys.
+        /// gets the others again. Only the bad message uses a retry. [In order](Consumer::in_order), a batch may mix several keys.
         pub fn on_batch<T: FromBody, F>(self, subscription: impl Into<Subscription>, handler: F) -> Self
         where
             F: for<'t> AsyncFnOnce($($type,)* Vec<Msg<T>>) -> HandlerResult,

@@ -1,5 +1,5 @@
 //! Decides whether two deliveries are one message: the key of its inbox row, and what the rows in the inbox mean for it.
-//! Pure; knows no database.
+//! The functions are pure, and the queries are in `tables`.
 
 use std::{fmt, iter, sync::Arc};
 
@@ -24,7 +24,7 @@ pub enum DedupeKey {
     /// with another body, tag or keys is a different message. Its other properties do not count.
     #[default]
     Message,
-    /// The message's one KEYS entry (an order number): **only the first of all messages with this entry has an
+    /// The message's one KEYS entry (an order number): **only the first of all messages with this entry takes
     /// effect**, in each topic and tag. A message without KEYS falls back to [`DedupeKey::Message`]; one with several
     /// is rejected, because only a [function](DedupeKey::by) can choose.
     Business,
@@ -35,7 +35,7 @@ pub enum DedupeKey {
 type KeyFunction = Arc<dyn Fn(&ReceivedMessage) -> Option<String> + Send + Sync>;
 
 impl DedupeKey {
-    /// Uses the key that `choose` returns. Only the first message of each key has an effect. A message for which
+    /// Uses the key that `choose` returns. Only the first message of each key takes effect. A message for which
     /// `choose` returns `None` is rejected: it is retried, and in the end goes to the dead-letter topic.
     pub fn by(choose: impl Fn(&ReceivedMessage) -> Option<String> + Send + Sync + 'static) -> Self {
         Self::By(Arc::new(choose))
@@ -119,7 +119,7 @@ pub(super) struct InboxLookupKeys {
     earlier: Option<InboxRowKey>,
 }
 
-/// What the inbox has for a message.
+/// What the inbox contains for a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InboxMatch {
     /// The message had its effect. The row with this key says so.

@@ -1,5 +1,5 @@
-//! The inbox: one row per message whose effect is in this database, written in the transaction of the effect. Knows no
-//! broker and no handler.
+//! The inbox: one row per message whose effect is in this database, written in the transaction of the effect. Handlers
+//! run in `exactly_once`, and `run` connects to the brokers.
 
 use std::{fmt, future::Future, marker::PhantomData, pin::Pin, sync::Arc, time::Duration};
 
@@ -37,14 +37,14 @@ pub enum InboxError {
         "the message has no shard: the function of Inbox::shard_by must return the index of one of the inbox's databases"
     )]
     NoShard,
-    /// The inbox uses [`DedupeKey::Business`], and the message has more than one key.
+    /// The inbox uses [`DedupeKey::Business`], and the message carries more than one key.
     #[error("the message has several KEYS: choose one of them with DedupeKey::by")]
     SeveralKeys,
-    /// The inbox row was not inserted although no other row has its key. Either somebody has changed the durability of the
+    /// The inbox row was not inserted although no other row uses its key. Either somebody changed the durability of the
     /// database meanwhile, or a trigger prevents the row.
     #[error("the message's row was not written to the inbox, and there is no earlier one")]
     NotWritten,
-    /// The message is older than what the inbox remembers, so it may have had its effect already.
+    /// The message is older than what the inbox remembers, so it may be a duplicate.
     #[error(
         "the message is older than the inbox's horizon (born_ms {}, horizon_ms {}), so it may have had its effect: to handle \
          it anyway, set allow_until_ms in checkback_inbox_horizon for the subscription_id {subscription_id}",
@@ -83,7 +83,7 @@ impl fmt::Debug for EffectDescriber {
     }
 }
 
-/// Remembers in `D` which messages have had their effect there.
+/// Remembers in `D` which messages took effect there.
 #[derive(Clone, Debug)]
 pub struct Inbox<D: Database> {
     pub(super) shards: Vec<InboxShard>,
@@ -165,7 +165,7 @@ impl<D: Database> Inbox<D> {
     }
 
     /// Sets what makes two deliveries the same message. By default this is the unique id and the content. With a [business
-    /// key](DedupeKey::Business) only the first message of each key has an effect. The others are counted
+    /// key](DedupeKey::Business) only the first message of each key takes effect. The others are counted
     /// (`inbox_key_taken_total`), logged and shown by `mq explain`.
     #[must_use]
     pub fn dedupe_by(mut self, key: DedupeKey) -> Self {
@@ -214,7 +214,7 @@ impl<D: Database> Inbox<D> {
     /// * [`DatabaseError::SchemaLocked`]: another instance has been migrating for ten seconds.
     /// * [`DatabaseError::MigrationRequired`]: tables are missing or too old, and the user may not create them.
     /// * [`DatabaseError::UnsafePooler`]: a pooler in front of PostgreSQL could mix up statements.
-    /// * [`DatabaseError::InvalidShards`]: the inbox has no database, or several without [`Inbox::shard_by`].
+    /// * [`DatabaseError::InvalidShards`]: the inbox was given no database, or several without [`Inbox::shard_by`].
     /// * The driver's error: the database cannot be reached, or the user may not read the tables.
     pub async fn prepare(&self) -> Result<(), DatabaseError> {
         if self.shards.is_empty() || (self.shards.len() > 1 && self.router.0.is_none()) {
@@ -247,13 +247,13 @@ impl<D: Database> Inbox<D> {
         InboxLookupKeys::new(group, message, &self.key)
     }
 
-    /// Returns a handle that says whether a message had its effect. It uses the reserved connections. `mq explain` asks a
+    /// Returns a handle that says whether a message took effect. It uses the reserved connections. `mq explain` asks a
     /// running consumer in this way.
     ///
     /// # Errors
     ///
     /// [`DatabaseError::Unsupported`] if a connection of sea-orm is of another kind than the enabled features. It does
-    /// not connect yet, so it has no other errors.
+    /// not connect yet, so it returns no other errors.
     pub fn reader(&self, group: impl Into<String>) -> Result<InboxReader, DatabaseError> {
         Ok(InboxReader {
             pools: self.pools(LOOKUP_TIMEOUT)?,
@@ -276,7 +276,7 @@ impl<D: Database> Inbox<D> {
     }
 }
 
-/// Says whether messages had their effect. Made by [`Inbox::reader`].
+/// Says whether messages took effect. Made by [`Inbox::reader`].
 #[derive(Clone, Debug)]
 pub struct InboxReader {
     pools: Vec<SdkPool>,

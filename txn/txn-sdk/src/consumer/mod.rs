@@ -69,7 +69,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Handlers write to the database of `inbox`, which lets each message have its effect once.
+    /// Handlers write to the database of `inbox`, which ensures that each message takes effect once.
     pub fn inbox<D: Database>(self, inbox: Inbox<D>) -> Consumer<Inbox<D>> {
         // A consumer fails with its producer. Otherwise handlers that publish would use up the retries of all messages.
         let producer = inbox.shards.first().and_then(|shard| shard.producer.clone());
@@ -116,7 +116,7 @@ impl ConsumerBuilder {
 /// | [`at_least_once`](ConsumerBuilder::at_least_once) | `async \|message\|` | The handler runs at least once |
 ///
 /// A handler is an async function or closure that returns a [`HandlerResult`]. As in axum, it must be `Send` and `'static`, and each
-/// call gets a clone of it. With an inbox, it has a [timeout](Inbox::handler_timeout). With [`Inbox::for_producer`], it may [publish](crate::Transaction::publish).
+/// call gets a clone of it. With an inbox, a [timeout](Inbox::handler_timeout) limits it. With [`Inbox::for_producer`], it may [publish](crate::Transaction::publish).
 ///
 #[doc = concat!("```no_run\n", include_str!("../../examples/service.rs"), "```")]
 #[must_use = "it consumes when it runs"]
@@ -174,18 +174,18 @@ impl ConsumerCounters {
 /// The result of one delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeliveryResult {
-    /// The handler has succeeded. With an inbox, its effect is committed.
+    /// The handler succeeded. With an inbox, its effect is committed.
     Done,
-    /// An earlier delivery of the message had its effect. The handler did not run.
+    /// An earlier delivery of the message took effect. The handler did not run.
     Duplicate,
-    /// Another message with the same [`DedupeKey`] had its effect. The handler did not run.
+    /// Another message with the same [`DedupeKey`] took effect. The handler did not run.
     KeyTaken {
         /// The unique key of that message.
         by: String,
     },
-    /// The message has failed. Deliver it again later, and count a retry. The text says why.
+    /// The delivery failed. Deliver it again later, and count a retry. The text says why.
     RetryLater(String),
-    /// The database or a partner is unavailable, or an earlier message of the same order key has failed. Deliver the message again
+    /// The database or a partner is unavailable, or an earlier message of the same order key failed. Deliver the message again
     /// later, and count no retry. The text says why.
     Postponed(String),
 }
@@ -199,7 +199,7 @@ impl Consumer<AtLeastOnce> {
 }
 
 impl<M: DeliveryMode, S> Consumer<M, S> {
-    /// Passes `&T` as the first argument to the handlers that are added after this call. So they can be methods of `T`,
+    /// Passes `&T` as the first argument to the handlers that are added after this call. They can be methods of `T`,
     /// or closures such as `async |state, tx, paid: Msg<OrderPaid>| …`.
     pub fn with_state<T>(self, state: Arc<T>) -> Consumer<M, Arc<T>> {
         let Self { group, mode, handlers, options, subscriptions, counters, suspects, shards, .. } = self;
@@ -210,7 +210,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     /// message from `mq admin message repeat` does not count towards this limit.
     ///
     /// With an inbox, each call takes a connection from your pool. All handlers together leave one of its connections free,
-    /// unless it has only one.
+    /// unless the pool allows only one.
     pub fn concurrency(mut self, calls: usize) -> Self {
         self.options.concurrency = calls.max(1);
         self
@@ -260,11 +260,11 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     /// Handles the messages of one [`in_commit_order`](crate::Message::in_commit_order) key and topic one after the other, in
     /// the order of their commits, also across the handlers of different tags.
     /// Different keys run at the same time, up to the [concurrency](Self::concurrency). The
-    /// messages of a queue that have no order key count as one key. Set it in all instances of the group.
+    /// messages of a queue that lack an order key count as one key. Set it in all instances of the group.
     ///
     /// A message whose handler fails is tried again after a second, and the later messages of its key wait. Other keys
-    /// continue until 1,000 messages or 100 MiB wait in the queue. Retries have no limit unless [`Consumer::max_retries`] sets
-    /// one. After that the message becomes a dead letter, and its key continues.
+    /// continue until 1,000 messages or 100 MiB wait in the queue. Retries are unlimited unless [`Consumer::max_retries`] sets
+    /// a limit. After that the message becomes a dead letter, and its key continues.
     pub fn in_order(mut self) -> Self {
         self.options.is_ordered = true;
         self
@@ -274,7 +274,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     ///
     /// # Errors
     ///
-    /// Fails if the registry has the counters of this group already, or other metrics with these names.
+    /// Fails if the registry already contains the counters of this group, or other metrics with these names.
     #[cfg(feature = "prometheus")]
     pub fn register_metrics(&self, registry: &prometheus::Registry) -> prometheus::Result<()> {
         let counters = self.counters();

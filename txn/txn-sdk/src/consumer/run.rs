@@ -9,7 +9,9 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use mq_client::{ClientError, ConsumeAction, ConsumeFrom, MessageHandler, PushConsumer, QueueLease, ReceivedMessage};
+use mq_client::{
+    ClientError, ConsumeAction, ConsumeFrom, MessageHandler, PushConsumer, QueueOwnership, ReceivedMessage,
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -21,14 +23,14 @@ use crate::database::DatabaseError;
 use crate::failpoints::{is_crash_test, reach_soon};
 
 /// How often the waiting deliveries of lost queues are given up. A rebalance waits for them.
-const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const OWNERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A crash test waits for the offsets several times for each crash.
 const CRASH_TEST_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// A postponed message counts against the client's concurrency. A consumer with shards takes this many more messages, so that
 /// those of a shard that is down leave room for the others.
 const MAX_POSTPONED_MESSAGES: usize = 4096;
 
-/// Why a consumer did not start, or has stopped.
+/// Why a consumer did not start, or why it stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConsumeError {
@@ -38,19 +40,19 @@ pub enum ConsumeError {
     /// The client rejected the group, a topic or the name servers, there is no handler, or the consumer is denied.
     #[error(transparent)]
     Client(#[from] Box<ClientError>),
-    /// A background task has panicked, so this consumer has stopped for good.
+    /// A background task panicked, so this consumer stopped permanently.
     #[error(transparent)]
     TaskPanicked(#[from] mq_client::TaskPanicError),
     /// Two handlers subscribe to the same messages of this topic.
     #[error("topic {0} has two handlers for the same messages: give them different tags, or different consumer groups")]
     TwoHandlers(String),
-    /// Another consumer of the group runs in this process, and has other tags for this topic.
+    /// Another consumer of the group runs in this process, and selects other tags for this topic.
     #[error(
         "another consumer of this group has different tags for topic {0}: add all handlers to one consumer, or use \
          different consumer groups"
     )]
     DifferentFilters(String),
-    /// A subscription has no tag, or one that brokers cannot filter by.
+    /// A subscription names no tag, or one that brokers cannot filter by.
     #[error(
         "invalid tags {tags:?} for topic {topic}: name at least one, and each by itself. A tag must not be empty or `*`, \
          contain `||`, or begin or end with a space"
@@ -71,13 +73,13 @@ struct PendingDelivery {
     /// The number of messages that are done.
     done: usize,
     /// `None`: an operator has passed the message in.
-    lease: Option<QueueLease>,
+    ownership: Option<QueueOwnership>,
     result: Option<oneshot::Sender<ConsumeAction>>,
 }
 
 impl PendingDelivery {
     fn may_begin(&self) -> bool {
-        self.lease.as_ref().is_none_or(QueueLease::is_held)
+        self.ownership.as_ref().is_none_or(QueueOwnership::is_held)
     }
 
     /// Returns the batch handler of the next message, and how many messages may go into one call.
@@ -139,7 +141,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     /// * [`ConsumeError::TaskPanicked`]: a task of the consumer or of its inbox's producer panicked. Handlers are cancelled.
     /// * [`ConsumeError::Database`]: [`Consumer::prepare`] failed.
     /// * [`ConsumeError::TwoHandlers`], [`ConsumeError::InvalidTags`]: the subscriptions overlap or are invalid.
-    /// * [`ConsumeError::DifferentFilters`]: another consumer of the group in this process has other tags.
+    /// * [`ConsumeError::DifferentFilters`]: another consumer of the group in this process selects other tags.
     /// * [`ConsumeError::Client`]: there is no handler, the group, a topic or a name server's address is invalid, or the
     ///   consumer is [denied](ClientError::is_denied).
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ConsumeError> {
@@ -157,14 +159,14 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
         let mut running = FuturesUnordered::new();
         let mut waiting = BatchQueue::new(self.options.max_batch);
         let mut arrived: Vec<PendingDelivery> = Vec::new();
-        let mut lease_check = tokio::time::interval(LEASE_CHECK_INTERVAL);
+        let mut ownership_check = tokio::time::interval(OWNERSHIP_CHECK_INTERVAL);
         loop {
             let next_due = if running.len() < self.options.concurrency { waiting.next_due() } else { None };
             tokio::select! {
                 Some(delivery) = deliveries.recv() => arrived.push(delivery),
                 Some(unfinished) = running.next(), if !running.is_empty() => arrived.extend::<Vec<_>>(unfinished),
                 () = sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {}
-                _ = lease_check.tick() => waiting.retain(PendingDelivery::may_begin),
+                _ = ownership_check.tick() => waiting.retain(PendingDelivery::may_begin),
                 result = &mut membership => return result,
                 error = self.options.supervisor.failed() => return Err(error.into()),
             }
@@ -176,10 +178,10 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
             }
             let now = Instant::now();
             for delivery in arrived.drain(..) {
-                if let Some(lease) = &delivery.lease {
+                if let Some(ownership) = &delivery.ownership {
                     let (batch_handler, messages) = delivery.next_call(&self.subscriptions);
                     // A delivery lingers only once.
-                    let lingers = batch_handler.is_some() && delivery.done == 0 && !lease.is_retry();
+                    let lingers = batch_handler.is_some() && delivery.done == 0 && !ownership.is_retry();
                     let due = if lingers { now + self.options.linger } else { now };
                     // Each shard fills its own batches.
                     let batch_key = batch_handler.and_then(|handler| {
@@ -293,10 +295,10 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
 struct DeliveryForwarder(mpsc::UnboundedSender<PendingDelivery>);
 
 impl DeliveryForwarder {
-    async fn forward(&self, messages: Vec<ReceivedMessage>, lease: Option<QueueLease>) -> ConsumeAction {
+    async fn forward(&self, messages: Vec<ReceivedMessage>, ownership: Option<QueueOwnership>) -> ConsumeAction {
         let (result, action) = oneshot::channel();
         // A failed send drops the delivery, as a shutdown does.
-        let _ = self.0.send(PendingDelivery { messages, done: 0, lease, result: Some(result) });
+        let _ = self.0.send(PendingDelivery { messages, done: 0, ownership, result: Some(result) });
         action.await.expect("even a dropped delivery sends a result")
     }
 }
@@ -306,7 +308,7 @@ impl MessageHandler for DeliveryForwarder {
         self.forward(batch, None).await
     }
 
-    async fn handle_leased(&self, batch: Vec<ReceivedMessage>, lease: QueueLease) -> ConsumeAction {
-        self.forward(batch, Some(lease)).await
+    async fn handle_owned(&self, batch: Vec<ReceivedMessage>, ownership: QueueOwnership) -> ConsumeAction {
+        self.forward(batch, Some(ownership)).await
     }
 }

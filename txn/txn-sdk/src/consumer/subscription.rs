@@ -15,10 +15,10 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Selects the messages of a topic that have one of these [tags](crate::Message::tags), for example
+    /// Selects the messages of a topic that carry one of these [tags](crate::Message::tags), for example
     /// `Subscription::tags("ORDERS", ["PAID", "REFUNDED"])`. Other handlers of the consumer may take other tags of the topic.
     ///
-    /// The broker skips the messages that no connected instance wants, and the group does not get them later. So add a
+    /// The broker skips the messages that no connected instance wants, and the group does not get them later. Add a
     /// tag to the group before a producer uses it.
     pub fn tags<T: Into<String>>(topic: impl Into<String>, tags: impl IntoIterator<Item = T>) -> Self {
         Self { topic: topic.into(), tags: Some(tags.into_iter().map(Into::into).collect()) }

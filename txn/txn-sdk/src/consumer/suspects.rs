@@ -1,5 +1,5 @@
 //! Remembers the messages whose transaction lost its connection, because one of them may crash the database. The outage
-//! that follows postpones them, so this has to outlive a delivery. Knows no database.
+//! that follows postpones them, so this list outlives a delivery. It is kept only in memory.
 
 use std::{
     collections::HashMap,

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    DatabaseError, DriverPool, Engine, driver::DriverConnection, lease::RESPONSE_TIMEOUT,
+    DatabaseError, DriverPool, Engine, driver::DriverConnection, guard::RESPONSE_TIMEOUT,
     replication::ReplicationState, setup::ServerFeatures,
 };
 

@@ -27,7 +27,7 @@ pub enum DatabaseError {
          decide each transaction. Use MySQL, MariaDB, PostgreSQL or SQLite"
     )]
     UnsupportedServer(String),
-    /// An earlier statement has broken the connection, or was cancelled.
+    /// An earlier statement broke the connection, or was cancelled.
     #[error("the connection to the database is closed, because an earlier statement failed or was cancelled")]
     ConnectionLost,
     /// A statement of the SDK got no response within this time. The SDK closes its connection, and replaces the idle ones.
@@ -36,7 +36,7 @@ pub enum DatabaseError {
     )]
     Timeout(Duration),
     /// The server takes no writes, so its rows prove no commit either. The SDK replaces its connections, in case a switchover
-    /// has moved the address.
+    /// moved the address.
     #[error("the database is read-only: its address must lead to the primary")]
     ReadOnly,
     /// This table of the SDK is a copy, which PostgreSQL's logical replication keeps up to date.
@@ -51,7 +51,7 @@ pub enum DatabaseError {
          BYPASSRLS"
     )]
     RowSecurity(String),
-    /// The relay has inserted, read, changed and deleted a row as a trial. The text says what has failed.
+    /// The relay could not insert, read, change and delete a trial row. The text says which step failed.
     #[error(
         "the relay's trial with a row of checkback_outbox has failed ({0}): run the migration again, and grant the relay \
          SELECT, INSERT, UPDATE and DELETE on the checkback_* tables, and on PostgreSQL USAGE on their sequence"
@@ -67,7 +67,7 @@ pub enum DatabaseError {
     /// A savepoint was neither committed nor rolled back nor dropped before the commit.
     #[error("a nested transaction is still open: end it before the commit")]
     NestedTransactionOpen,
-    /// The inbox has no database, or several without a function that chooses one. The value is their number.
+    /// The inbox was given no database, or several without a function that chooses one. The value is their number.
     #[error("the inbox has {0} databases: give it one, or several and a function for Inbox::shard_by")]
     InvalidShards(usize),
     /// A setting of the database lets it lose commits. The text names the setting.
@@ -98,19 +98,19 @@ pub enum DatabaseError {
     /// SQLite stayed in this journal mode, and the SDK needs WAL.
     #[error("SQLite cannot change its journal mode from {0} to WAL: keep the database in a file on a local disk")]
     NotWal(String),
-    /// The table `checkback_database` has no valid row, although the SDK has written one.
+    /// The table `checkback_database` contains no valid row, although the SDK wrote one.
     #[error(
         "the table checkback_database does not have the name that was just written to it: is this a replica, or was \
          the row changed?"
     )]
     NoDatabaseName,
-    /// The table `checkback_database` no longer has the name that it had at the start.
+    /// The table `checkback_database` no longer contains the name that the SDK read at its start.
     #[error(
         "the database's address now leads to another database: the id in checkback_database has changed. Correct the \
          address, or restart this process if the change is intended"
     )]
     DatabaseChanged,
-    /// Futures that share a transaction have published with one order key at the same time.
+    /// Futures that share a transaction published with one order key at the same time.
     #[error(
         "another call in this transaction has used the same order key meanwhile: await each publish before the next"
     )]

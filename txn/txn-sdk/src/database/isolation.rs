@@ -7,7 +7,7 @@ pub enum IsolationLevel {
     ReadCommitted,
     /// Plain reads see one snapshot.
     RepeatableRead,
-    /// Transactions have the result that they would have one after the other.
+    /// Transactions produce the same result as if they ran one after the other.
     Serializable,
 }
 

@@ -1,11 +1,11 @@
 //! The databases that the SDK works with: sqlx pools and `sea_orm::DatabaseConnection`, on SQLite, MySQL or MariaDB, and
-//! PostgreSQL. Knows how to begin, run one statement and finish. Knows no broker.
+//! PostgreSQL. Begins and ends transactions, and runs statements. The queries of the SDK's tables are in `tables`.
 
 mod driver;
 mod endpoint;
 mod error;
+mod guard;
 mod isolation;
-mod lease;
 #[cfg(feature = "postgres")]
 mod pooler;
 mod query;
@@ -28,8 +28,8 @@ pub(crate) use self::driver::{DriverPool, SqlRow};
 pub(crate) use self::endpoint::{ConnectionLimit, Session};
 pub use self::error::DatabaseError;
 pub(crate) use self::error::{SqlCommitError, SqlErrorCode};
+pub(crate) use self::guard::ConnectionGuard;
 pub use self::isolation::IsolationLevel;
-pub(crate) use self::lease::ConnectionLease;
 pub(crate) use self::query::{Query, SqlExecutor, SqlOutput};
 pub(crate) use self::replication::{require_primary, write_barrier};
 pub(crate) use self::sdk_pool::{SdkPool, SqlTransactionPurpose};
@@ -72,9 +72,9 @@ pub trait DatabaseAdapter: Send + Sync + 'static {
     fn wrap<'a>(
         &'a self,
         _: SqlTransactionPurpose,
-        begin: SqlFuture<'a, ConnectionLease>,
+        begin: SqlFuture<'a, ConnectionGuard>,
     ) -> SqlFuture<'a, SqlTransaction> {
-        Box::pin(begin.map_ok(|lease| Box::new(lease) as SqlTransaction))
+        Box::pin(begin.map_ok(|guard| Box::new(guard) as SqlTransaction))
     }
 
     /// A simulation runs one task at a time.

@@ -1,4 +1,4 @@
-//! A statement with its values, and what runs it. Knows no table.
+//! A statement with its values, and what runs it. The queries of the SDK's tables are in `tables`.
 
 use std::{ops::Range, sync::Arc};
 

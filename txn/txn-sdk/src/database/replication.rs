@@ -1,4 +1,4 @@
-//! Decides when a row or a successful COMMIT proves a commit. Knows no broker.
+//! Decides when a row or a successful COMMIT proves a commit.
 //!
 //! **It does if the connection that showed it leads to a primary, and that same server then has it on disk and on its
 //! synchronous standbys.** Verdicts, checkbacks, the inbox, the relay, `compare` and `explain` all wait for a

@@ -8,7 +8,7 @@ use tokio::{
 };
 
 use super::{
-    ConnectionLease, ConnectionLimit, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel, Query,
+    ConnectionGuard, ConnectionLimit, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel, Query,
     SqlExecutor, SqlFuture, SqlOutput, SqlTransaction,
     endpoint::{DatabaseEndpoint, Priority, RESERVED_CONNECTIONS},
     require_primary,
@@ -106,28 +106,28 @@ impl SdkPool {
         purpose: SqlTransactionPurpose,
         permits: Vec<OwnedSemaphorePermit>,
     ) -> SqlFuture<'_, SqlTransaction> {
-        let begin = self.lease(purpose, move |lease| match purpose {
-            SqlTransactionPurpose::User => Box::pin(self.clone().begin_for_user(lease)),
-            _ => Box::pin(self.clone().begin_reserved(lease, purpose)),
+        let begin = self.check_out(purpose, move |guard| match purpose {
+            SqlTransactionPurpose::User => Box::pin(self.clone().begin_for_user(guard)),
+            _ => Box::pin(self.clone().begin_reserved(guard, purpose)),
         });
         self.adapter.wrap(purpose, Box::pin(async move { Ok(begin.await?.0.holding(permits)) }))
     }
 
-    async fn begin_for_user(self, lease: &mut ConnectionLease) -> Result<(), DatabaseError> {
+    async fn begin_for_user(self, guard: &mut ConnectionGuard) -> Result<(), DatabaseError> {
         // After BEGIN, this query would fix the transaction's snapshot and isolation level.
-        self.refresh_sample(lease).await?;
+        self.refresh_sample(guard).await?;
         // With one writer, every transaction is serializable.
         let isolation = if self.engine() == Engine::Sqlite { None } else { self.isolation };
-        lease.begin(isolation.map_or("begin_user", IsolationLevel::begin_statement)).await?;
+        guard.begin(isolation.map_or("begin_user", IsolationLevel::begin_statement)).await?;
         if let Some(limit) = self.server_timeout {
-            lease.set_server_timeout(limit).await?;
+            guard.set_server_timeout(limit).await?;
         }
         Ok(())
     }
 
     async fn begin_reserved(
         self,
-        lease: &mut ConnectionLease,
+        guard: &mut ConnectionGuard,
         purpose: SqlTransactionPurpose,
     ) -> Result<(), DatabaseError> {
         use SqlTransactionPurpose::{Cleanup, Read, Write};
@@ -138,7 +138,7 @@ impl SdkPool {
             _ => "begin_write",
         };
         let began = Instant::now();
-        while let Err(error) = lease.begin(statement).await {
+        while let Err(error) = guard.begin(statement).await {
             if !error.is_lock_timeout() || began.elapsed() >= self.lock_timeout {
                 return Err(error);
             }
@@ -149,25 +149,25 @@ impl SdkPool {
             Query::new("set_lock_timeout")
                 .bind("millis", millis)
                 .bind("seconds", (millis + 999) / 1000)
-                .run(lease)
+                .run(guard)
                 .await?;
         }
         if matches!(purpose, Write | Cleanup) {
-            lease.set_server_timeout(WRITE_SERVER_TIMEOUT).await?;
+            guard.set_server_timeout(WRITE_SERVER_TIMEOUT).await?;
             // MySQL lets an administrator write on a replica. A tombstone there would not wait for the primary's open transaction.
             if is_mysql {
-                require_primary(lease).await?;
+                require_primary(guard).await?;
             }
         }
         Ok(())
     }
 
     /// Acquires a connection, and runs its first request. If an idle connection turns out to be broken, it tries the next one.
-    async fn lease<T>(
+    async fn check_out<T>(
         &self,
         purpose: SqlTransactionPurpose,
-        first: impl for<'l> Fn(&'l mut ConnectionLease) -> SqlFuture<'l, T>,
-    ) -> Result<(ConnectionLease, T), DatabaseError> {
+        first: impl for<'l> Fn(&'l mut ConnectionGuard) -> SqlFuture<'l, T>,
+    ) -> Result<(ConnectionGuard, T), DatabaseError> {
         let mut retries = self.endpoint.pool.max_connections().max(RESERVED_CONNECTIONS);
         loop {
             let connection = match purpose {
@@ -176,12 +176,12 @@ impl SdkPool {
                 _ => self.endpoint.acquire_reserved(self.priority).await?,
             };
             let may_be_stale = connection.may_be_stale;
-            let mut lease = ConnectionLease::new(self.endpoint.clone(), connection);
-            let error = match first(&mut lease).await {
-                Ok(output) => return Ok((lease, output)),
+            let mut guard = ConnectionGuard::new(self.endpoint.clone(), connection);
+            let error = match first(&mut guard).await {
+                Ok(output) => return Ok((guard, output)),
                 Err(error) => error,
             };
-            let _ = lease.roll_back().await;
+            let _ = guard.roll_back().await;
             if !may_be_stale || !error.is_connection_error() || retries == 0 {
                 return Err(error);
             }
@@ -208,7 +208,7 @@ impl SdkPool {
     /// handlers' connections breaks this one too.
     pub(crate) async fn check_health(&self, tests_new_connection: bool) -> Result<(), DatabaseError> {
         let pool = self.with_high_priority();
-        let check = || Box::pin(pool.without_transaction(|lease| Box::pin(lease.require_writable())));
+        let check = || Box::pin(pool.without_transaction(|guard| Box::pin(guard.require_writable())));
         check().await?;
         if tests_new_connection {
             self.endpoint.discard_reserved();
@@ -220,10 +220,10 @@ impl SdkPool {
     /// Runs a request that may be repeated on a reserved connection.
     pub(super) async fn without_transaction<T>(
         &self,
-        request: impl for<'l> Fn(&'l mut ConnectionLease) -> SqlFuture<'l, T>,
+        request: impl for<'l> Fn(&'l mut ConnectionGuard) -> SqlFuture<'l, T>,
     ) -> Result<T, DatabaseError> {
-        let (mut lease, output) = self.lease(SqlTransactionPurpose::Read, request).await?;
-        lease.release().await;
+        let (mut guard, output) = self.check_out(SqlTransactionPurpose::Read, request).await?;
+        guard.release().await;
         Ok(output)
     }
 }

@@ -21,7 +21,7 @@ use sea_query_sqlx::SqlxValues;
 use sqlx::{AssertSqlSafe, Executor};
 
 use super::{
-    ConnectionLease, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Query, Session,
+    ConnectionGuard, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Query, Session,
     SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlRow, SqlTransaction, SqlTransactionPurpose,
     driver::{DriverConnection, with_driver},
     query::{SqlRequest, SqlValue},
@@ -62,7 +62,7 @@ use super::{
 pub struct SeaOrmTransaction {
     /// Savepoints share it. `None`: the transaction has ended. With a fair lock like tokio's, a joined future could end the
     /// transaction between the probe of `publish_in` and its marker.
-    lease: Arc<Mutex<Option<ConnectionLease>>>,
+    guard: Arc<Mutex<Option<ConnectionGuard>>>,
     session: Session,
     backend: DbBackend,
     /// The driver's nesting depth while this savepoint is the innermost. `None`: this is no savepoint, or it has ended.
@@ -71,24 +71,26 @@ pub struct SeaOrmTransaction {
 }
 
 impl SeaOrmTransaction {
-    async fn lease(&self) -> Result<MappedMutexGuard<'_, Option<ConnectionLease>, ConnectionLease>, DatabaseError> {
-        let lease = self.lease.lock().await;
-        if lease.is_none() {
+    async fn lock_guard(
+        &self,
+    ) -> Result<MappedMutexGuard<'_, Option<ConnectionGuard>, ConnectionGuard>, DatabaseError> {
+        let guard = self.guard.lock().await;
+        if guard.is_none() {
             return Err(DatabaseError::TransactionEnded);
         }
-        Ok(MutexGuard::map(lease, |lease| lease.as_mut().expect("it was checked above")))
+        Ok(MutexGuard::map(guard, |guard| guard.as_mut().expect("it was checked above")))
     }
 
-    async fn into_lease(self) -> Result<ConnectionLease, DatabaseError> {
-        self.lease.lock().await.take().ok_or(DatabaseError::TransactionEnded)
+    async fn into_guard(self) -> Result<ConnectionGuard, DatabaseError> {
+        self.guard.lock().await.take().ok_or(DatabaseError::TransactionEnded)
     }
 
     async fn call<T>(
         &self,
         call: impl for<'c> FnOnce(&'c mut DriverConnection) -> BoxFuture<'c, sqlx::Result<T>>,
     ) -> Result<T, RuntimeErr> {
-        let mut lease = self.lease().await.map_err(|error| RuntimeErr::Internal(error.to_string()))?;
-        call(lease.driver()).await.map_err(|error| RuntimeErr::SqlxError(error.into()))
+        let mut guard = self.lock_guard().await.map_err(|error| RuntimeErr::Internal(error.to_string()))?;
+        call(guard.driver()).await.map_err(|error| RuntimeErr::SqlxError(error.into()))
     }
 
     async fn end_savepoint(mut self, commits: bool) -> Result<(), DbErr> {
@@ -179,7 +181,7 @@ impl TransactionTrait for SeaOrmTransaction {
         });
         Ok(Self {
             savepoint_depth: Some(depth.await.map_err(DbErr::Query)?),
-            lease: self.lease.clone(),
+            guard: self.guard.clone(),
             session: self.session.clone(),
             backend: self.backend,
             is_outermost: false,
@@ -239,13 +241,13 @@ impl TransactionSession for SeaOrmTransaction {
 impl Drop for SeaOrmTransaction {
     fn drop(&mut self) {
         // If another future runs a statement, a savepoint stays open, and the transaction cannot commit.
-        let Some(mut lease) = self.lease.try_lock() else { return };
+        let Some(mut guard) = self.guard.try_lock() else { return };
         if self.is_outermost {
-            *lease = None;
+            *guard = None;
         } else if self.savepoint_depth.is_some()
-            && let Some(lease) = lease.as_mut()
+            && let Some(guard) = guard.as_mut()
         {
-            lease.driver().as_dyn().queue_rollback();
+            guard.driver().as_dyn().queue_rollback();
         }
     }
 }
@@ -346,12 +348,12 @@ impl DatabaseAdapter for DatabaseConnection {
     fn wrap<'a>(
         &'a self,
         _: SqlTransactionPurpose,
-        begin: SqlFuture<'a, ConnectionLease>,
+        begin: SqlFuture<'a, ConnectionGuard>,
     ) -> SqlFuture<'a, SqlTransaction> {
-        Box::pin(begin.map_ok(|lease| -> SqlTransaction {
+        Box::pin(begin.map_ok(|guard| -> SqlTransaction {
             Box::new(SeaOrmTransaction {
-                session: lease.session().clone(),
-                lease: Arc::new(Mutex::new(Some(lease))),
+                session: guard.session().clone(),
+                guard: Arc::new(Mutex::new(Some(guard))),
                 backend: self.get_database_backend(),
                 savepoint_depth: None,
                 is_outermost: true,
@@ -366,7 +368,7 @@ impl SqlExecutor for SeaOrmTransaction {
     }
 
     fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
-        Box::pin(async move { self.lease().await?.run(query).await })
+        Box::pin(async move { self.lock_guard().await?.run(query).await })
     }
 }
 
@@ -384,10 +386,10 @@ impl OpenTransaction for SeaOrmTransaction {
     }
 
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<(), SqlCommitError>> {
-        Box::pin(async move { Box::new(self.into_lease().await.map_err(SqlCommitError::Ended)?).commit().await })
+        Box::pin(async move { Box::new(self.into_guard().await.map_err(SqlCommitError::Ended)?).commit().await })
     }
 
     fn rollback(self: Box<Self>) -> SqlFuture<'static, ()> {
-        Box::pin(async move { Box::new(self.into_lease().await?).rollback().await })
+        Box::pin(async move { Box::new(self.into_guard().await?).rollback().await })
     }
 }

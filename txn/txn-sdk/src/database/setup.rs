@@ -23,7 +23,7 @@ impl SdkPool {
         #[allow(irrefutable_let_patterns, reason = "a build may have one driver only")]
         if let super::DriverPool::Postgres(pool) = &self.endpoint.pool {
             let _permit = self.endpoint.reserved_permit().await?;
-            let limit = self.endpoint.pool.acquire_timeout().saturating_add(super::lease::STATEMENT_TIMEOUT);
+            let limit = self.endpoint.pool.acquire_timeout().saturating_add(super::guard::STATEMENT_TIMEOUT);
             tokio::time::timeout(limit, super::pooler::require_safe(pool))
                 .await
                 .or(Err(DatabaseError::Timeout(limit)))??;
@@ -49,7 +49,7 @@ impl SdkPool {
     }
 
     async fn run_alone(&self, statement: &'static str) -> Result<SqlOutput, DatabaseError> {
-        Box::pin(self.without_transaction(move |lease| Query::new(statement).run(lease))).await
+        Box::pin(self.without_transaction(move |guard| Query::new(statement).run(guard))).await
     }
 
     /// Looks for the SDK's tables, and returns false if they do not exist. All later statements name the schema in which they were

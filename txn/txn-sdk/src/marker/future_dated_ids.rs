@@ -1,6 +1,6 @@
 //! Measures the age of transactions whose ids are from the future. Such an id comes from a clock that leapt ahead and came
 //! back, or from an instance whose clock is ahead. Its time says nothing about the transaction's age, so the age counts
-//! from the first checkback, by a monotonic clock. Knows no database and no broker.
+//! from the first checkback, by a monotonic clock. These times are kept only in memory.
 //!
 //! This never makes a transaction older than it is, because a transaction exists when the broker asks about it. The
 //! broker's time of the half message would be no better: behind a broker whose clock is an hour late, all transactions

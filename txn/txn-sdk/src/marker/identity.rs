@@ -6,7 +6,7 @@ use crate::tables::identity;
 
 /// Gives a database that began as a copy a new id, and returns that id. `mq outbox new-identity` calls it.
 ///
-/// Half messages that are open keep the old id. A relay or a producer that has the original and the copy looks for their
+/// Half messages that are open keep the old id. A relay or a producer that uses both the original and the copy looks for their
 /// markers in both. A [`TxnProducer`](crate::TxnProducer) on the copy fails to publish until it is built again.
 ///
 /// # Errors

@@ -18,12 +18,12 @@ pub struct MarkerList {
     pub markers: Vec<CommittedMarker>,
     /// Markers from before this time may have been deleted. `None`: the database does not know the group.
     pub horizon: Option<UnixMillis>,
-    /// The id that the half messages of this database have as `CHECKBACK_DATABASE`.
+    /// The id that the half messages of this database carry as `CHECKBACK_DATABASE`.
     pub database: Option<String>,
 }
 
 impl MarkerList {
-    /// Reads the markers of the transactions that began within `born`. It stops once it has more than `limit` of them.
+    /// Reads the markers of the transactions that began within `born`. It stops after finding more than `limit` of them.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! Lets repeated checkbacks share the one that still runs. Knows no database.
+//! Lets repeated checkbacks share the one that still runs. The caller supplies the check.
 //!
 //! A broker asks again whether or not it got a response. On a slow database the repetitions would queue up for connections,
 //! until every check times out.

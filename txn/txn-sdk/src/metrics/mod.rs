@@ -197,7 +197,7 @@ pub struct MetricSample {
     pub name: &'static str,
     /// What the metric counts.
     pub help: &'static str,
-    /// The name and the value of the metric's label, if it has one.
+    /// The name and the value of the metric's label, if any.
     pub label: Option<(&'static str, &'static str)>,
     /// The present value.
     pub value: u64,

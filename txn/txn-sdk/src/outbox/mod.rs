@@ -1,4 +1,4 @@
-//! The rows of the outbox as messages, and an operator's commands for them. Knows no broker.
+//! The rows of the outbox as messages, and an operator's commands for them. `producer` publishes the rows.
 
 mod row;
 mod search;

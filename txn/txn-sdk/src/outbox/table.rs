@@ -46,7 +46,7 @@ pub enum PublishMode {
     Outbox,
 }
 
-/// Why [`OutboxTable::switch_topic`] has changed nothing.
+/// Why [`OutboxTable::switch_topic`] changed nothing.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SwitchTopicError {
@@ -121,7 +121,7 @@ impl OutboxTable {
     ///
     /// # Errors
     ///
-    /// [`SwitchTopicError::RowsWaiting`] if the new mode is half messages, and the outbox has ordered rows of the topic.
+    /// [`SwitchTopicError::RowsWaiting`] if the new mode is half messages, and the outbox contains ordered rows of the topic.
     pub async fn switch_topic(&self, group: &str, topic: &str, mode: PublishMode) -> Result<(), SwitchTopicError> {
         let mut tx = self.unrestricted_pool().await?.begin(SqlTransactionPurpose::Write).await?;
         match mode {

@@ -42,19 +42,19 @@ pub enum BuildError {
     /// The group, a topic or a name server's address is invalid, or credentials, permissions or TLS keep the producer out.
     #[error(transparent)]
     Client(#[from] Box<ClientError>),
-    /// The builder has no group or no topic.
+    /// The builder was given no group or no topic.
     #[error("the builder needs a group and all topics: without them no broker can send checkbacks")]
     MissingGroupOrTopics,
     /// A relay could open none of its databases. The text is the error of the first.
     #[error("{0}")]
     NoDatabaseOpened(String),
-    /// A background task has panicked, so this relay has stopped for good.
+    /// A background task panicked, so this relay stopped permanently.
     #[error(transparent)]
     TaskPanicked(#[from] mq_client::TaskPanicError),
     /// The list of shards is empty.
     #[error("a producer needs at least one shard")]
     InvalidShards,
-    /// Two shards have one id, so a checkback could look for a marker in the wrong one.
+    /// Two shards share one id, so a checkback could look for a marker in the wrong one.
     #[error(
         "the shards {first} and {second} have the same id in checkback_database: list each database once, and run \
          `mq outbox new-identity` on a shard that began as a copy"
@@ -134,7 +134,7 @@ impl TxnProducerBuilder<NoChecker> {
         self.with(databases.into_iter().collect())
     }
 
-    /// Lets the service itself respond to checkbacks. [`CustomChecker`] has the rules for the responses.
+    /// Lets the service itself respond to checkbacks. [`CustomChecker`] states the rules for the responses.
     pub fn checker<C, A>(self, check: C) -> TxnProducerBuilder<CustomChecker>
     where
         C: Fn(CheckRequest) -> A + Send + Sync + 'static,

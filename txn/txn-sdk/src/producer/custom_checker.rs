@@ -19,7 +19,7 @@ use crate::trace;
 /// A checkback: how did this transaction end?
 #[derive(Clone, Debug)]
 pub struct CheckRequest {
-    /// The id that [`PendingTransaction::receipt`] had when the transaction began.
+    /// The id that [`PendingTransaction::receipt`] returned when the transaction began.
     pub transaction_id: TransactionId,
     /// The half message as it was sent.
     pub message: ReceivedMessage,

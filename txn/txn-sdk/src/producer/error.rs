@@ -45,7 +45,7 @@ pub enum TxnError {
     /// [`TxnProducer::shutdown`](crate::TxnProducer::shutdown) was called.
     #[error("this producer is shutting down")]
     ShuttingDown,
-    /// A background task has panicked, so this producer has stopped for good.
+    /// A background task panicked, so this producer stopped permanently.
     #[error(transparent)]
     TaskPanicked(#[from] mq_client::TaskPanicError),
     /// This topic is not among the builder's [`topics`](crate::TxnProducerBuilder::topics).
@@ -56,7 +56,7 @@ pub enum TxnError {
     /// The message is invalid, or no broker took its half message.
     #[error("the half message was not accepted: {0}")]
     HalfRejected(Box<mq_client::SendError>),
-    /// A broker may have the half message: its response timed out, or it had stored the message but not safely yet.
+    /// A broker may hold the half message: its response timed out, or it had stored the message but not safely yet.
     /// The checkback finds no marker and rolls the half message back.
     #[error("it is not known whether the broker stored the half message: {0}")]
     HalfUnknown(Box<mq_client::SendError>),
@@ -87,7 +87,7 @@ pub enum TxnError {
         /// The address of the broker that lacks it.
         broker: String,
     },
-    /// A set has no message, or more than 32.
+    /// A set contains no message, or more than 32.
     #[error("a set takes 1 to {MAX_PARTS} messages, not {messages}")]
     MessageCount {
         /// The number of messages.
@@ -108,7 +108,7 @@ pub enum TxnError {
     /// find the marker.
     #[error("the transaction is not on this producer's database: pass all its databases to the builder's .shards")]
     OtherDatabase,
-    /// The producer has several shards, and the transaction would begin on none of them.
+    /// The producer uses several shards, and the caller chose none for the transaction.
     #[error("this producer has several shards: choose one with producer.shard(index)")]
     ShardRequired,
     /// [`TxnProducer::shard`](crate::TxnProducer::shard) got an index that is too large.
@@ -133,7 +133,7 @@ pub enum TxnError {
         /// The order key.
         key: String,
     },
-    /// Another program has written an invalid row to `checkback_order`.
+    /// Another program wrote an invalid row to `checkback_order`.
     #[error(
         "order key {key:?} of topic {topic} has an invalid last_tx_id or home in checkback_order: delete its row once \
          its messages are consumed"

@@ -1,4 +1,4 @@
-//! The broker's side of a transaction: the half message and its end. Knows no database.
+//! The broker's side of a transaction: the half message and its end. The database's side is in `marker`.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},

@@ -114,8 +114,8 @@ impl Checker for CustomChecker {
 }
 
 impl TxnProducer<CustomChecker> {
-    /// Starts a producer. `name_servers` has the form of `NAMESRV_ADDR` and belongs to a cluster of Checkback or Apache
-    /// RocketMQ.
+    /// Starts a producer. `name_servers` lists the name servers of Checkback or Apache RocketMQ in the form of
+    /// `NAMESRV_ADDR`.
     pub fn builder(name_servers: impl Into<String>) -> TxnProducerBuilder<NoChecker> {
         TxnProducerBuilder::new(name_servers.into())
     }
@@ -151,7 +151,7 @@ impl<S: VerdictSource> TxnProducer<S> {
     }
 
     /// Says whether brokers know this instance and can ask it about half messages. Use it for a readiness check, unless the
-    /// producer has an [outbox](TxnProducerBuilder::outbox), which needs no broker.
+    /// producer uses the [outbox](TxnProducerBuilder::outbox), which needs no broker.
     #[must_use]
     pub fn is_registered(&self) -> bool {
         self.shared().producer.is_registered()
@@ -182,7 +182,7 @@ impl<S: VerdictSource> TxnProducer<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the registry has the counters of this group already, or other metrics with these names.
+    /// Fails if the registry already contains the counters of this group, or other metrics with these names.
     #[cfg(feature = "prometheus")]
     pub fn register_metrics(&self, registry: &prometheus::Registry) -> prometheus::Result<()> {
         // The registry must not keep a dropped producer running.

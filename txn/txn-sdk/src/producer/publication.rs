@@ -1,5 +1,5 @@
 //! One message, or one set of messages, on its way into a transaction: as half messages, or as a row of the outbox.
-//! Knows which rows the transaction has to write for it, and runs no statement.
+//! It lists the rows that the transaction must write for it, but runs no statement.
 
 use std::{sync::Arc, time::Duration};
 

@@ -77,8 +77,8 @@ impl<S: VerdictSource> TxnProducer<S> {
 }
 
 impl<D: Database> TxnProducer<D> {
-    /// Returns a handle whose transactions begin on one of the builder's [shards](crate::TxnProducerBuilder::shards). The first
-    /// has the index 0. The handle is as cheap as a clone.
+    /// Returns a handle whose transactions begin on one of the builder's [shards](crate::TxnProducerBuilder::shards). Indexes
+    /// start at 0. The handle is as cheap as a clone.
     ///
     /// # Errors
     ///

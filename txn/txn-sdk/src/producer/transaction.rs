@@ -70,9 +70,9 @@ impl<D: Database> TxnProducer<D> {
     ///
     /// # Errors
     ///
-    /// * [`TxnError::ShuttingDown`], [`TxnError::TaskPanicked`]: the producer is shutting down, or has failed.
-    /// * [`TxnError::ShardRequired`]: the producer has several shards, so call [`TxnProducer::shard`] first.
-    /// * [`TxnError::Database`]: the pool has no connection in time, a statement failed, or the synchronous standby is
+    /// * [`TxnError::ShuttingDown`], [`TxnError::TaskPanicked`]: the producer is shutting down, or one of its tasks panicked.
+    /// * [`TxnError::ShardRequired`]: the producer uses several shards, so call [`TxnProducer::shard`] first.
+    /// * [`TxnError::Database`]: the pool provided no connection in time, a statement failed, or the synchronous standby is
     ///   unavailable.
     pub async fn begin(&self) -> Result<Transaction<D>, TxnError> {
         self.require_shard()?;
@@ -92,7 +92,7 @@ impl<D: Database> TxnProducer<D> {
     /// # Errors
     ///
     /// Fails as [`TxnProducer::begin`] and [`Transaction::publish`] do. While the brokers do not respond, it also fails
-    /// with the errors that [`Transaction::commit`] has for half messages.
+    /// with the errors that [`Transaction::commit`] returns for half messages.
     pub async fn begin_with(&self, messages: impl Into<MessageSet>) -> Result<Transaction<D>, TxnError> {
         self.require_shard()?;
         let mut publication = Publication::start(self.shared(), messages.into())?;
@@ -144,7 +144,7 @@ impl<D: Database> Transaction<D> {
     /// * [`TxnError::UnknownTopic`], [`TxnError::Reserved`], [`TxnError::HalfRejected`], [`TxnError::MessageCount`],
     ///   [`TxnError::TooManyPublications`], [`TxnError::ShuttingDown`]: the producer does not take the messages.
     /// * [`TxnError::NotInOutbox`]: the producer uses the outbox, which does not take the messages.
-    /// * [`TxnError::NoProducer`]: this is a handler's transaction, and its inbox has no producer.
+    /// * [`TxnError::NoProducer`]: this is a handler's transaction, and its inbox was made without a producer.
     pub fn publish(&mut self, messages: impl Into<MessageSet>) -> Result<(), TxnError> {
         let result = self.try_publish(messages.into());
         if let Err(error) = &result {
@@ -180,7 +180,7 @@ impl<D: Database> Transaction<D> {
     /// * [`CommitError::RolledBack`]: there are no rows and no messages. No broker stored a half message within the
     ///   [send timeout](crate::TxnProducerBuilder::send_timeout), or the
     ///   [deadline](crate::TxnProducerBuilder::deadline) passed, or a message cannot be ordered, or the database rejected
-    ///   the commit, or a [`publish`](Self::publish) has failed.
+    ///   the commit, or a [`publish`](Self::publish) failed.
     /// * [`CommitError::InDoubt`]: the transaction may have committed. Look at your rows before you try again.
     pub async fn commit(self) -> Result<Vec<PublishReceipt>, CommitError> {
         let Self { work, publications, publish_error, shared, crash_points, .. } = self;

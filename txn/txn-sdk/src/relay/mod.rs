@@ -109,7 +109,7 @@ pub struct RelayDatabaseStatus {
     pub name: String,
     /// Why its rows wait. `None`: it is usable.
     pub error: Option<String>,
-    /// The backlog of each of the relay's groups, and of every other group that has rows.
+    /// The backlog of each of the relay's groups, and of every other group with rows in the outbox.
     pub backlogs: BTreeMap<String, OutboxBacklog>,
     /// For how many seconds its oldest expired inbox row has been due for deletion.
     pub oldest_due_row_seconds: u64,
@@ -196,7 +196,7 @@ impl TxnRelay {
     /// # Errors
     ///
     /// [`BuildError::NoDatabaseOpened`] if all databases fail for another reason than an outage, such as a wrong password.
-    /// [`BuildError::TaskPanicked`] if a background task has panicked. All [databases](Self::databases) then have that error.
+    /// [`BuildError::TaskPanicked`] if a background task has panicked. All [databases](Self::databases) then report that error.
     pub async fn opened(&self) -> Result<(), BuildError> {
         tokio::select! {
             biased;
@@ -211,8 +211,8 @@ impl TxnRelay {
         self.groups.values().all(|group| group.is_registered())
     }
 
-    /// Returns the state of each database, which is refreshed every two seconds. A database has an error if it does not respond,
-    /// is no primary, has a changed or duplicate id, or has failed the last batch or the relay's trial with a row.
+    /// Returns the state of each database, which is refreshed every two seconds. A database reports an error if it does not respond,
+    /// is not a primary, shows a changed or duplicate id, or failed the last batch or the relay's trial with a row.
     #[must_use]
     pub fn databases(&self) -> Vec<RelayDatabaseStatus> {
         let panic = self.supervisor.check().err().map(|error| error.to_string());
@@ -245,7 +245,7 @@ impl TxnRelay {
     ///
     /// # Errors
     ///
-    /// Fails if the registry has the counters of a group already, or other metrics with these names.
+    /// Fails if the registry already contains the counters of a group, or other metrics with these names.
     #[cfg(feature = "prometheus")]
     pub fn register_metrics(&self, registry: &prometheus::Registry) -> prometheus::Result<()> {
         for (name, group) in &self.groups {

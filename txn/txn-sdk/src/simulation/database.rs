@@ -18,7 +18,7 @@ use tokio::task::{unconstrained, yield_now};
 
 use super::StepFuture;
 use crate::database::{
-    ConnectionLease, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Query, Session,
+    ConnectionGuard, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Query, Session,
     SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlTransaction, SqlTransactionPurpose,
 };
 
@@ -190,7 +190,7 @@ impl<D: Database> DatabaseAdapter for ObservedDatabase<D> {
     fn wrap<'a>(
         &'a self,
         purpose: SqlTransactionPurpose,
-        begin: SqlFuture<'a, ConnectionLease>,
+        begin: SqlFuture<'a, ConnectionGuard>,
     ) -> SqlFuture<'a, SqlTransaction> {
         Box::pin(async move {
             let is_observed = purpose == SqlTransactionPurpose::User;

@@ -1,6 +1,6 @@
 //! The SDK without sockets, for simulations (the feature `simulation` only): a simulated broker, a real database with
-//! an observer, and manual time and ids. Everything between them is the unchanged SDK. Knows no faults: the simulation
-//! observes each step and decides its result.
+//! an observer, and manual time and ids. Everything between them is the unchanged SDK. The simulation injects
+//! the faults: it observes each step and decides its result.
 
 mod database;
 
@@ -28,7 +28,7 @@ pub use database::{
     run_to_completion,
 };
 
-/// Begins a transaction that has no producer, and writes a marker in it if one is given.
+/// Begins a transaction without a producer, and writes a marker in it if one is given.
 ///
 /// # Errors
 ///
@@ -134,7 +134,7 @@ impl BackgroundTasks {
         self.watcher.fence_all().await;
     }
 
-    /// Runs one round of the relay, without a lease. True: it has handled a row. A producer without the outbox has no relay.
+    /// Runs one round of the relay, without a lease. Returns true if it handled a row. A producer without the outbox runs no relay.
     ///
     /// # Errors
     ///

@@ -20,10 +20,10 @@ pub struct MarkerGroupAndTopic<'o> {
     pub topic: &'o str,
 }
 
-/// The marker of a committed transaction that has sent a half message. A relay's marker is listed once for each of its rows.
+/// The marker of a committed transaction that sent a half message. A relay's marker is listed once for each of its rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedMarker {
-    /// The id that the half message has as `CHECKBACK_TX_ID`.
+    /// The id that the half message carries as `CHECKBACK_TX_ID`.
     pub id: TransactionId,
     /// The topic of the message, or of the first message of a set.
     pub topic: String,

@@ -1,4 +1,4 @@
-//! The SDK's tables, with one function for each query. The SQL is in `database/statements`. Knows no broker, and decides nothing.
+//! The SDK's tables, with one function for each query. The SQL is in `database/statements`. The callers decide what the rows mean.
 
 pub(crate) mod direct_topic;
 pub(crate) mod expiry;

@@ -36,7 +36,7 @@ async fn on_apaches_broker_each_payment_becomes_one_packet_too() {
         ($($topic:literal: $database:ty, $engine:ident;)+) => {$(
             create_topics(&address, &[$topic, concat!($topic, "_ISSUED")], 2).await.unwrap();
             let scenario = PaymentScenarioOptions {
-                names: &address,
+                namesrv: &address,
                 topic: $topic,
                 check_interval: Duration::from_secs(1),
             };
@@ -71,9 +71,9 @@ async fn on_apaches_broker_each_set_has_one_row() {
 }
 
 /// The error names the unsupported feature, and nothing is stored. Apache's broker would silently ignore the feature.
-async fn rejects_checkback_extensions(names: &str) {
+async fn rejects_checkback_extensions(namesrv: &str) {
     let place = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
-    let txn = TxnProducer::builder(names)
+    let txn = TxnProducer::builder(namesrv)
         .group("beyond")
         .database(place.open::<SqlitePool>().await)
         .topics(["PAID_SQLX_SQLITE"])

@@ -259,7 +259,7 @@ async fn keys_keep_their_home_when_a_dead_broker_joins_the_route() {
 }
 
 #[tokio::test]
-async fn a_key_of_a_drained_name_forms_a_set_with_keys_of_its_successor() {
+async fn a_key_of_a_drained_broker_forms_a_set_with_keys_of_its_successor() {
     for other in ["here", "new"] {
         let (broker, file, _pool, txn) = set_up::<SqlitePool>(DatabaseEngine::Sqlite).await;
         pay(&txn, ["here", "moved"].map(|key| ordered("first", key))).await.unwrap();

@@ -74,9 +74,9 @@ async fn pay<D: TestDatabase>(txn: &TxnProducer<D>, topic: &'static str, order: 
 
 async fn one_packet_per_payment<D: CallerDatabase>(engine: DatabaseEngine) {
     let mut cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let names = cluster.name_servers();
+    let namesrv = cluster.name_servers();
     let scenario =
-        PaymentScenarioOptions { names: &names, topic: "ORDER_PAID", check_interval: Duration::from_millis(200) };
+        PaymentScenarioOptions { namesrv: &namesrv, topic: "ORDER_PAID", check_interval: Duration::from_millis(200) };
     run_scenario::<D>(engine, scenario, async || cluster.restart().await.unwrap()).await;
     cluster.stop().await.unwrap();
 }
@@ -84,7 +84,7 @@ async fn one_packet_per_payment<D: CallerDatabase>(engine: DatabaseEngine) {
 /// The cluster, topic and settings of a scenario.
 #[derive(Clone, Copy)]
 pub(crate) struct PaymentScenarioOptions<'s> {
-    pub(crate) names: &'s str,
+    pub(crate) namesrv: &'s str,
     pub(crate) topic: &'static str,
     /// The broker's `transactionCheckInterval`.
     pub(crate) check_interval: Duration,
@@ -97,13 +97,13 @@ pub(crate) async fn run_scenario<D: CallerDatabase>(
     scenario: PaymentScenarioOptions<'_>,
     midway: impl AsyncFnOnce(),
 ) {
-    let PaymentScenarioOptions { names, topic, check_interval } = scenario;
+    let PaymentScenarioOptions { namesrv, topic, check_interval } = scenario;
     let issued_topic: &'static str = Box::leak(format!("{topic}_ISSUED").into_boxed_str());
     let group = |name: &str| format!("{name}-{topic}");
     let payments = ScratchDatabase::with_orders(engine).await;
     let (packets, ledger) = (ScratchDatabase::with_orders(engine).await, ScratchDatabase::with_orders(engine).await);
     let builder = |name: &str, database: D, topic: &'static str| {
-        let builder = TxnProducer::builder(names).group(group(name)).database(database).topics([topic]);
+        let builder = TxnProducer::builder(namesrv).group(group(name)).database(database).topics([topic]);
         builder.send_timeout(LONG).deadline(Duration::from_millis(500)).check_interval(check_interval)
     };
     let issuing = builder("red-packet-producer", packets.open().await, issued_topic).build().await.unwrap();
@@ -112,7 +112,7 @@ pub(crate) async fn run_scenario<D: CallerDatabase>(
     let mut consumers = Vec::new();
     for _ in 0..2 {
         let failed_once = failed_once.clone();
-        let consumer = Consumer::builder(names).group(group("red-packet")).inbox(Inbox::for_producer(&issuing)).on(
+        let consumer = Consumer::builder(namesrv).group(group("red-packet")).inbox(Inbox::for_producer(&issuing)).on(
             topic,
             async move |tx: &mut Transaction<D>, paid: Msg<OrderPaid>| {
                 let order = paid.body.order;
@@ -126,7 +126,7 @@ pub(crate) async fn run_scenario<D: CallerDatabase>(
         );
         consumers.push(tokio::spawn(consumer.run_until(shutdown.clone().cancelled_owned())));
     }
-    let entering = Consumer::builder(names)
+    let entering = Consumer::builder(namesrv)
         .group(group("ledger"))
         .inbox(Inbox::new(ledger.open::<D>().await))
         .on(issued_topic, async |tx, issued: Msg<OrderPaid>| D::run(tx, insert(issued.body.order)).await);

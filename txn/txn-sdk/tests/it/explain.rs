@@ -45,10 +45,10 @@ fn lacks(explanation: &Explanation, stage: Stage, parts: &[&str]) -> bool {
 
 async fn explain_reports_the_inbox_state_when_an_effect_is_missing<D: TestDatabase>(engine: DatabaseEngine) {
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let names = cluster.name_servers();
-    let admin = Admin::new(ClientOptions::new(&names)).unwrap();
+    let namesrv = cluster.name_servers();
+    let admin = Admin::new(ClientOptions::new(&namesrv)).unwrap();
     let (orders, packets) = (ScratchDatabase::with_orders(engine).await, ScratchDatabase::with_orders(engine).await);
-    let producer = TxnProducer::builder(&names)
+    let producer = TxnProducer::builder(&namesrv)
         .send_timeout(TIMEOUT)
         .group("order-service")
         .database(orders.open::<D>().await)
@@ -63,7 +63,7 @@ async fn explain_reports_the_inbox_state_when_an_effect_is_missing<D: TestDataba
     let (is_repaired, shutdown) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
     let (works, stopped) = (is_repaired.clone(), shutdown.clone());
     let inbox = Inbox::new(packets.open::<D>().await).dedupe_by(DedupeKey::Business);
-    let consumer = Consumer::builder(&names).group("red-packet").inbox(inbox).on(
+    let consumer = Consumer::builder(&namesrv).group("red-packet").inbox(inbox).on(
         "ORDER_PAID",
         async move |tx, _: Msg<OrderPaid>| {
             D::run(tx, INSERT_ORDER).await?;
@@ -104,13 +104,13 @@ async fn explain_reports_the_inbox_state_when_an_effect_is_missing<D: TestDataba
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skipped_message_is_explained_and_can_be_repeated() {
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let names = cluster.name_servers();
-    let admin = Admin::new(ClientOptions::new(&names)).unwrap();
-    let producer = mq_client::Producer::builder(&names).send_timeout(TIMEOUT).build().await.unwrap();
+    let namesrv = cluster.name_servers();
+    let admin = Admin::new(ClientOptions::new(&namesrv)).unwrap();
+    let producer = mq_client::Producer::builder(&namesrv).send_timeout(TIMEOUT).build().await.unwrap();
     let first = producer.send(Message::new("ORDER_PAID", "{}").key("order-1")).await.unwrap();
     let packets = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
     let inbox = Inbox::new(packets.open::<sqlx::SqlitePool>().await).dedupe_by(DedupeKey::Business);
-    let consumer = Consumer::builder(&names)
+    let consumer = Consumer::builder(&namesrv)
         .group("red-packet")
         .inbox(inbox)
         .on("ORDER_PAID", async |tx, _: Msg<OrderPaid>| sqlx::SqlitePool::run(tx, INSERT_ORDER).await);
@@ -146,9 +146,9 @@ async fn skipped_message_is_explained_and_can_be_repeated() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_limit_comes_from_the_consumer_or_else_the_group() {
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let names = cluster.name_servers();
-    let admin = Admin::new(ClientOptions::new(&names)).unwrap();
-    let producer = mq_client::Producer::builder(&names).send_timeout(TIMEOUT).build().await.unwrap();
+    let namesrv = cluster.name_servers();
+    let admin = Admin::new(ClientOptions::new(&namesrv)).unwrap();
+    let producer = mq_client::Producer::builder(&namesrv).send_timeout(TIMEOUT).build().await.unwrap();
     producer.send(Message::new("ORDER_PAID", "{}").key("order-1")).await.unwrap();
     for (group, own, setting) in [("by-itself", Some(0), 16), ("by-the-broker", None, 0)] {
         let settings = SubscriptionGroupConfig {
@@ -160,7 +160,7 @@ async fn retry_limit_comes_from_the_consumer_or_else_the_group() {
         let directory = tempfile::tempdir().unwrap();
         let url = format!("sqlite://{}?mode=rwc", directory.path().join("shop.db").display());
         let inbox = Inbox::new(sqlx::SqlitePool::connect(&url).await.unwrap());
-        let consumer = Consumer::builder(&names)
+        let consumer = Consumer::builder(&namesrv)
             .group(group)
             .inbox(inbox)
             .on("ORDER_PAID", async |_, _: Msg<OrderPaid>| Err(anyhow::anyhow!("no gift left")));
@@ -183,9 +183,9 @@ async fn retry_limit_comes_from_the_consumer_or_else_the_group() {
 async fn each_transaction_with_a_reused_id_is_explained_with_its_own_verdict() {
     use mq_client::{TransactionCheck, Verdict};
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let names = cluster.name_servers();
-    let admin = Admin::new(ClientOptions::new(&names)).unwrap();
-    let producer = mq_client::Producer::builder(&names)
+    let namesrv = cluster.name_servers();
+    let admin = Admin::new(ClientOptions::new(&namesrv)).unwrap();
+    let producer = mq_client::Producer::builder(&namesrv)
         .send_timeout(TIMEOUT)
         .group("shop")
         .checker(async |_: TransactionCheck| Verdict::Unknown);
@@ -209,13 +209,13 @@ async fn each_transaction_with_a_reused_id_is_explained_with_its_own_verdict() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn different_dead_letters_with_one_id_are_all_resent() {
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let names = cluster.name_servers();
-    mq_testkit::cluster::create_topics(&names, &["%RETRY%red-packet"], 1).await.unwrap();
+    let namesrv = cluster.name_servers();
+    mq_testkit::cluster::create_topics(&namesrv, &["%RETRY%red-packet"], 1).await.unwrap();
     let letters = ["a", "b", "a"].map(|body| {
         let letter = Message::new("%DLQ%red-packet", body).property("RETRY_TOPIC", "ORDER_PAID");
         mq_client::ReceivedMessage::undelivered(letter.property("UNIQ_KEY", "reused"))
     });
-    let admin = Admin::new(ClientOptions::new(&names)).unwrap();
+    let admin = Admin::new(ClientOptions::new(&namesrv)).unwrap();
     admin
         .put_group(&SubscriptionGroupConfig { group_name: "red-packet".into(), ..SubscriptionGroupConfig::default() })
         .await

@@ -22,9 +22,9 @@ on_all_databases!(future_dated_transaction_is_rolled_back_at_its_deadline);
 
 async fn future_dated_transaction_is_rolled_back_at_its_deadline<D: TestDatabase>(engine: DatabaseEngine) {
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
-    let names = cluster.name_servers();
+    let namesrv = cluster.name_servers();
     let file = ScratchDatabase::with_orders(engine).await;
-    let txn = TxnProducer::builder(&names)
+    let txn = TxnProducer::builder(&namesrv)
         .send_timeout(LONG)
         .group("order-service")
         .database(file.open::<D>().await)
@@ -47,7 +47,7 @@ async fn future_dated_transaction_is_rolled_back_at_its_deadline<D: TestDatabase
         .await;
     assert!(sent.elapsed() >= DEADLINE, "rolled back after {:?}", sent.elapsed());
 
-    let admin = Admin::new(ClientOptions::new(&names)).unwrap();
+    let admin = Admin::new(ClientOptions::new(&namesrv)).unwrap();
     let [master] = &admin.masters().await.unwrap()[..] else { panic!("one broker") };
     let half_messages = async |parked: bool| {
         let query = TxnListQuery { parked, ..TxnListQuery::default() };

@@ -260,20 +260,20 @@ async fn waiting_deliveries_of_a_revoked_queue_do_not_begin() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_that_stops_during_its_first_rebalance_commits_what_it_has_handled() -> Result<()> {
     let bank = Bank::start().await?;
-    let names = bank.broker.name_servers();
+    let namesrv = bank.broker.name_servers();
     // The consumer handles the first queue long before it has begun to read the last one.
-    create_topics(&names, &["WIDE"], 128).await?;
-    let producer = Producer::builder(&names).group("tellers").send_timeout(LONG).build().await?;
+    create_topics(&namesrv, &["WIDE"], 128).await?;
+    let producer = Producer::builder(&namesrv).group("tellers").send_timeout(LONG).build().await?;
     producer.send_by_hash(mq_client::Message::new("WIDE", "10"), "").await?;
     let stop = CancellationToken::new();
-    let consumer = Consumer::builder(&names).group("ledger").inbox(Inbox::new(bank.db.clone()));
+    let consumer = Consumer::builder(&namesrv).group("ledger").inbox(Inbox::new(bank.db.clone()));
     let consumer = consumer.with_state(Arc::new(stop.clone())).on("WIDE", async |stop, _, _: Msg<i64>| {
         stop.cancel();
         anyhow::Ok(())
     });
     Box::pin(consumer.in_order().run_until(stop.cancelled())).await?;
 
-    let client = mq_client::Client::new(ClientOptions::new(&names))?;
+    let client = mq_client::Client::new(ClientOptions::new(&namesrv))?;
     eventually("no lag", async || equal(client.lag("ledger", "WIDE").await.ok(), Some(0))).await;
     Ok(())
 }

@@ -395,10 +395,10 @@ async fn an_outage_that_outlasts_all_checks_is_settled_without_an_operator() {
     const CHECKS: u32 = 30;
     let (cluster, pair) =
         (Cluster::start(ClusterOptions::fast()).await.unwrap(), PostgresPrimaryAndStandby::start().await);
-    let names = cluster.name_servers();
-    let txn = TxnProducer::builder(&names).group(OWNER.group).topics([OWNER.topic]).send_timeout(LONG);
+    let namesrv = cluster.name_servers();
+    let txn = TxnProducer::builder(&namesrv).group(OWNER.group).topics([OWNER.topic]).send_timeout(LONG);
     let txn = txn.database(pair.shop.open::<PgPool>().await).deadline(Duration::ZERO).build().await.unwrap();
-    let admin = Admin::new(ClientOptions::new(&names)).unwrap();
+    let admin = Admin::new(ClientOptions::new(&namesrv)).unwrap();
     // A check before the outage could fence the transaction off, and would count towards parking it.
     let message = message().max_checks(CHECKS).check_after(60 * LONG);
     let mut transaction = txn.begin_with(message).await.unwrap();

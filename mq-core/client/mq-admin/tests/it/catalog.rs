@@ -15,7 +15,7 @@ use crate::replica_groups::replica;
 
 struct GrownCluster {
     admin: Admin,
-    names: [MemoryReplica; 2],
+    brokers: [MemoryReplica; 2],
     name_server: ServerThread,
 }
 
@@ -34,19 +34,19 @@ async fn grown_cluster() -> GrownCluster {
     admin.users(None).await.expect("a master").create_user(&alice).await.all().expect("created");
     let second = replica("broker-b", true, &name_server.address());
     eventually("two masters", async || admin.masters().await.is_ok_and(|masters| masters.len() == 2)).await;
-    GrownCluster { admin, names: [first, second], name_server }
+    GrownCluster { admin, brokers: [first, second], name_server }
 }
 
 #[tokio::test]
-async fn new_name_has_all_definitions_before_it_registers() {
+async fn new_broker_has_all_definitions_before_it_registers() {
     let cluster = Box::pin(grown_cluster()).await;
     assert_eq!(cluster.admin.differences().await.unwrap(), Vec::<String>::new());
 }
 
 #[tokio::test]
-async fn user_deleted_at_one_name_is_deleted_at_the_other() {
+async fn user_deleted_at_one_broker_is_deleted_at_the_other() {
     let cluster = Box::pin(grown_cluster()).await;
-    let [first, second] = cluster.names.each_ref().map(|name| cluster.admin.users_at(&name.address()));
+    let [first, second] = cluster.brokers.each_ref().map(|broker| cluster.admin.users_at(&broker.address()));
     second.delete_user("alice").await.all().unwrap();
     eventually("the deletion", async || first.user("alice").await.first().unwrap().is_none()).await;
 }
@@ -63,12 +63,12 @@ async fn pause_keeps_the_rate() {
 }
 
 #[tokio::test]
-async fn pause_reaches_the_healthy_name_while_a_master_hangs() {
+async fn pause_reaches_the_healthy_broker_while_a_master_hangs() {
     Box::pin(change_while_a_master_hangs(PAUSED, async |admin| admin.pause_group("g", None).await)).await;
 }
 
 #[tokio::test]
-async fn rate_reaches_the_healthy_name_while_a_master_hangs() {
+async fn rate_reaches_the_healthy_broker_while_a_master_hangs() {
     Box::pin(change_while_a_master_hangs(RATE, async |admin| admin.set_group_rate("g", 5).await)).await;
 }
 
@@ -79,7 +79,7 @@ async fn change_while_a_master_hangs(attribute: &str, change: impl AsyncFnOnce(&
     let (release, released) = std::sync::mpsc::channel::<()>();
     let (hangs, hanging) = tokio::sync::oneshot::channel();
     // The replica's runtime has one thread, which this task blocks.
-    cluster.names[0].thread().runtime.spawn(async move {
+    cluster.brokers[0].thread().runtime.spawn(async move {
         hangs.send(()).expect("the test waits");
         let _ = released.recv();
     });
@@ -113,24 +113,24 @@ async fn change_of_one_broker_stays_local_until_it_is_copied_over() {
 }
 
 /// Kills the second broker once the first knows it. Returns the servers that still run.
-async fn cluster_with_a_dead_name() -> (Admin, (MemoryReplica, ServerThread)) {
-    let GrownCluster { admin, names: [first, second], name_server } = Box::pin(grown_cluster()).await;
+async fn cluster_with_a_dead_broker() -> (Admin, (MemoryReplica, ServerThread)) {
+    let GrownCluster { admin, brokers: [first, second], name_server } = Box::pin(grown_cluster()).await;
     admin.add_broker("broker-b", None).await.expect("added");
     drop(second);
-    eventually("the death", async || admin.brokers_without_master().await.is_ok_and(|names| names == ["broker-b"]))
+    eventually("the death", async || admin.brokers_without_master().await.is_ok_and(|brokers| brokers == ["broker-b"]))
         .await;
     (admin, (first, name_server))
 }
 
 #[tokio::test]
-async fn rate_is_set_while_a_name_is_away() {
-    let (admin, _servers) = Box::pin(cluster_with_a_dead_name()).await;
+async fn rate_is_set_while_a_broker_is_away() {
+    let (admin, _servers) = Box::pin(cluster_with_a_dead_broker()).await;
     admin.set_group_rate("g", 10).await.unwrap();
     assert_eq!(admin.group("g").await.unwrap()[0].1.attributes[RATE], "10");
 }
 
 #[tokio::test]
-async fn name_that_is_away_is_not_reported_as_equal() {
-    let (admin, _servers) = Box::pin(cluster_with_a_dead_name()).await;
+async fn broker_that_is_away_is_not_reported_as_equal() {
+    let (admin, _servers) = Box::pin(cluster_with_a_dead_broker()).await;
     assert_eq!(admin.differences().await.unwrap(), ["broker-b has no master, so it may lack changes"]);
 }

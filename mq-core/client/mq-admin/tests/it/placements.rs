@@ -7,7 +7,7 @@ use mq_test_support::{equal, eventually};
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 
 #[tokio::test]
-async fn keys_reach_an_added_name_only_when_they_are_spread() {
+async fn keys_reach_an_added_broker_only_when_they_are_spread() {
     let first = Cluster::start(ClusterOptions::default()).await.unwrap();
     let admin = Admin::new(ClientOptions::new(first.name_servers())).unwrap();
     Box::pin(admin.create_topic("T", TopicSettings::with_queues(2))).await.unwrap();

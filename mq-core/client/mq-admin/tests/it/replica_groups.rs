@@ -15,7 +15,7 @@ use mq_test_support::{ServerThread, TIMEOUT, eventually};
 use mq_testkit::replica::{MemoryReplica, ReplicaOptions, start_controller};
 use tokio::task::LocalSet;
 
-const NAMES: [&str; 2] = ["broker-a", "broker-b"];
+const BROKERS: [&str; 2] = ["broker-a", "broker-b"];
 
 async fn controller() -> ServerThread {
     start_controller(ControllerConfig::DEFAULT_HEARTBEAT_TIMEOUT, Security::default()).await
@@ -49,15 +49,15 @@ fn addresses(state: &GroupState) -> Vec<String> {
 async fn commands_reach_the_named_group_and_the_other_group_keeps_its_replicas_and_its_min_through_a_failover() {
     let name_server = controller().await;
     let mut replicas = Vec::new();
-    for name in NAMES {
+    for name in BROKERS {
         for bootstrap in [true, false] {
             replicas.push(replica(name, bootstrap, &name_server.address()));
         }
     }
     let admin = Admin::new(ClientOptions::new(name_server.address())).expect("valid");
     let is_complete = |state: &GroupState| state.in_sync.len() == 2;
-    let [a, b] = NAMES;
-    for (name, own) in NAMES.into_iter().zip(replicas.chunks(2)) {
+    let [a, b] = BROKERS;
+    for (name, own) in BROKERS.into_iter().zip(replicas.chunks(2)) {
         let mut own: Vec<_> = own.iter().map(MemoryReplica::address).collect();
         own.sort();
         assert_eq!(addresses(&served(&admin, name, is_complete).await), own);
@@ -100,7 +100,7 @@ async fn commands_reach_the_named_group_and_the_other_group_keeps_its_replicas_a
 async fn bootstrap_creates_a_group_once_that_needs_two_copies() {
     let name_server = controller().await;
     let admin = Admin::new(ClientOptions::new(name_server.address())).expect("valid");
-    let [name, _] = NAMES;
+    let [name, _] = BROKERS;
     let _first = replica(name, false, &name_server.address());
     eventually("the controller to miss a replica", async || {
         let error = admin.bootstrap_group(name, 2, Duration::ZERO).await.expect_err("one replica runs");
@@ -131,7 +131,7 @@ async fn lossy_proxy(name_server: String, loses: Arc<AtomicBool>) -> ServerThrea
                         .is_ok_and(|decision| decision.rejection.is_none());
                 if is_accepted && loses.swap(false, Ordering::SeqCst) {
                     let admin = Admin::new(ClientOptions::new(name_server)).expect("valid");
-                    return Some(served(&admin, NAMES[0], |state| state.successor.is_none()).await);
+                    return Some(served(&admin, BROKERS[0], |state| state.successor.is_none()).await);
                 }
                 client.writer.write(&response).await.ok()?;
             }
@@ -150,7 +150,7 @@ async fn lossy_proxy(name_server: String, loses: Arc<AtomicBool>) -> ServerThrea
 #[tokio::test]
 async fn a_command_that_has_taken_effect_succeeds_although_its_response_was_lost() {
     let name_server = controller().await;
-    let [name, _] = NAMES;
+    let [name, _] = BROKERS;
     let mut replicas = Vec::new();
     for bootstrap in [true, false] {
         replicas.push(replica(name, bootstrap, &name_server.address()));

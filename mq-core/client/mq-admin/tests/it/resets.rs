@@ -24,8 +24,8 @@ async fn reset_names_the_failed_brokers_when_some_reject_it() {
     ] {
         let a = broker(rejecting[0]).await;
         let b = broker(rejecting[1]).await;
-        let names = ScriptedServer::name_server(&[("a", &a), ("b", &b)]).await;
-        let admin = Admin::new(ClientOptions::new(&names.address)).expect("valid");
+        let namesrv = ScriptedServer::name_server(&[("a", &a), ("b", &b)]).await;
+        let admin = Admin::new(ClientOptions::new(&namesrv.address)).expect("valid");
         let outcome = admin.reset("readers", "T", OffsetResetTarget::End).await;
         assert_eq!(
             (a.request_count(reset), b.request_count(reset)),

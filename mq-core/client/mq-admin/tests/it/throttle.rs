@@ -28,7 +28,7 @@ async fn two_brokers() -> (Cluster, Cluster) {
 }
 
 #[tokio::test]
-async fn rate_reaches_every_broker_name() {
+async fn rate_reaches_every_broker() {
     let (first, _second) = two_brokers().await;
     let admin = admin_of(&first);
     admin.set_group_rate("g", 5).await.unwrap();
@@ -37,7 +37,7 @@ async fn rate_reaches_every_broker_name() {
 }
 
 #[tokio::test]
-async fn broker_name_that_lacks_the_pause_is_reported() {
+async fn broker_that_lacks_the_pause_is_reported() {
     let (first, _second) = two_brokers().await;
     let admin = admin_of(&first);
     admin.pause_group("g", None).await.unwrap();

@@ -99,7 +99,7 @@ impl ClientInner {
         }
         let reported = join_all(reads).await;
         let mut view = ClusterView::clone(&self.cluster.view.load());
-        view.merge(reported.into_iter().flatten().flat_map(|other| other.names.into_values()));
+        view.merge(reported.into_iter().flatten().flat_map(|other| other.brokers.into_values()));
         self.cluster.view.store(Arc::new(view));
         refreshed_at.insert(topic.clone(), began);
     }

@@ -244,7 +244,7 @@ impl ClientInner {
     }
 
     async fn query_name_server(self: Arc<Self>, index: usize) {
-        match self.routes.names().cluster_at(index).await {
+        match self.routes.name_servers().cluster_at(index).await {
             Ok((cluster, epochs)) => {
                 self.cluster.lists_several_brokers.store(cluster.broker_addr_table.len() > 1, Ordering::Relaxed);
                 self.routes.learn_masters(&cluster, &epochs);
@@ -320,7 +320,7 @@ impl MasterWatcher {
 
     fn query_name_servers(&mut self, client: &Arc<ClientInner>) {
         self.queried_at = Instant::now();
-        for index in 0..client.routes.names().addresses().len() {
+        for index in 0..client.routes.name_servers().addresses().len() {
             if self.queries.get(&index).is_none_or(JoinHandle::is_finished) {
                 let query = client.clone().query_name_server(index);
                 self.queries.insert(index, client.supervisor.spawn("a query for masters", query));

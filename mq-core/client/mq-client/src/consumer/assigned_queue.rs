@@ -16,7 +16,7 @@ use super::key_scheduler::KeyScheduler;
 use crate::message::ReceivedMessage;
 
 /// How long the client relies on a lock after the broker granted it. The broker keeps it for 60 s.
-const LOCK_LEASE: Duration = Duration::from_secs(30);
+const LOCK_TTL: Duration = Duration::from_secs(30);
 /// Memory that a message takes in addition to its body.
 const MESSAGE_OVERHEAD_BYTES: usize = 512;
 
@@ -100,7 +100,7 @@ impl AssignedQueue {
     }
 
     pub(super) fn set_locked(&self, locked: bool) {
-        *self.locked_until.lock() = locked.then(|| Instant::now() + LOCK_LEASE);
+        *self.locked_until.lock() = locked.then(|| Instant::now() + LOCK_TTL);
         self.lock_changed.notify_one();
     }
 

@@ -41,13 +41,13 @@ pub enum ConsumeAction {
 }
 
 /// A consumer's right to handle the messages of a queue.
-pub struct QueueLease {
+pub struct QueueOwnership {
     pub(super) assigned: Arc<AssignedQueue>,
     pub(super) needs_lock: bool,
     pub(super) is_retry: bool,
 }
 
-impl QueueLease {
+impl QueueOwnership {
     /// Says whether this consumer has kept the batch after a failed or postponed attempt.
     #[must_use]
     pub fn is_retry(&self) -> bool {
@@ -69,11 +69,11 @@ pub trait MessageHandler: Send + Sync + 'static {
     fn handle(&self, batch: Vec<ReceivedMessage>) -> impl Future<Output = ConsumeAction> + Send;
 
     /// Handles a batch that was read from a queue, and not passed in by an operator. The default calls [`Self::handle`].
-    /// Override it if batches wait in your handler, and postpone those whose lease is lost before they begin.
-    fn handle_leased(
+    /// Override it if batches wait in your handler, and postpone those whose queue is lost before they begin.
+    fn handle_owned(
         &self,
         batch: Vec<ReceivedMessage>,
-        _lease: QueueLease,
+        _ownership: QueueOwnership,
     ) -> impl Future<Output = ConsumeAction> + Send {
         self.handle(batch)
     }
@@ -90,7 +90,7 @@ where
 }
 
 type HandlerFuture = Pin<Box<dyn Future<Output = ConsumeAction> + Send>>;
-type HandlerFn = dyn Fn(Vec<ReceivedMessage>, Option<QueueLease>) -> HandlerFuture + Send + Sync;
+type HandlerFn = dyn Fn(Vec<ReceivedMessage>, Option<QueueOwnership>) -> HandlerFuture + Send + Sync;
 
 #[derive(Clone)]
 pub(super) struct BoxedHandler(Arc<HandlerFn>);
@@ -98,19 +98,19 @@ pub(super) struct BoxedHandler(Arc<HandlerFn>);
 impl BoxedHandler {
     pub(super) fn new(handler: impl MessageHandler) -> Self {
         let handler = Arc::new(handler);
-        Self(Arc::new(move |batch, lease| {
+        Self(Arc::new(move |batch, ownership| {
             let handler = handler.clone();
             Box::pin(async move {
-                match lease {
-                    Some(lease) => handler.handle_leased(batch, lease).await,
+                match ownership {
+                    Some(ownership) => handler.handle_owned(batch, ownership).await,
                     None => handler.handle(batch).await,
                 }
             })
         }))
     }
 
-    pub(super) async fn handle(&self, batch: Vec<ReceivedMessage>, lease: Option<QueueLease>) -> ConsumeAction {
-        mq_process::catch_async((self.0)(batch, lease)).await.unwrap_or_else(|_| {
+    pub(super) async fn handle(&self, batch: Vec<ReceivedMessage>, ownership: Option<QueueOwnership>) -> ConsumeAction {
+        mq_process::catch_async((self.0)(batch, ownership)).await.unwrap_or_else(|_| {
             tracing::error!("a message handler panicked; its messages will be delivered again");
             ConsumeAction::RetryLater
         })

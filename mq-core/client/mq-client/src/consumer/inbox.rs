@@ -1,5 +1,5 @@
 //! Tells operators whether a message had its effect, for consumers with an inbox. It reads the message from
-//! its broker, and the inbox's own code looks for the row. Knows no database.
+//! its broker, and the inbox's own code looks for the row.
 
 use std::future::Future;
 use std::pin::Pin;

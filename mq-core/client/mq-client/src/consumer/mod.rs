@@ -25,7 +25,7 @@ pub use builder::{PushConsumer, PushConsumerBuilder, PushOptions};
 pub use calls::{PullResult, PullStatus};
 pub use consume_from::ConsumeFrom;
 pub use filter::Filter;
-pub use handler::{ConsumeAction, MessageHandler, QueueLease};
+pub use handler::{ConsumeAction, MessageHandler, QueueOwnership};
 pub use in_flight::FlowControlLimits;
 pub(crate) use inbox::InboxLookupFn;
 pub use pull_consumer::{PullConsumer, PullConsumerBuilder};

@@ -269,7 +269,7 @@ impl PushConsumerInner {
         let granted = match self.inner().lock(&address, &self.name, queues).await {
             Ok(granted) => granted,
             Err(error) => {
-                // The broker may still hold the locks, so their leases stay as they are.
+                // The broker may still hold the locks, so their expiry times stay as they are.
                 if self.inner().record_failure(error.clone()) {
                     tracing::warn!(group = %self.name, %error, "a broker did not grant the locks of its queues");
                 }

@@ -22,7 +22,7 @@ use super::assigned_queue::AssignedQueue;
 use super::builder::PushOptions;
 use super::calls::{PullRequest, PullResult, PullStatus};
 use super::filter::matches_tags;
-use super::handler::{BoxedHandler, ConsumeAction, QueueLease};
+use super::handler::{BoxedHandler, ConsumeAction, QueueOwnership};
 use super::inbox::InboxLookupFn;
 use super::local_offsets::LocalOffsets;
 use super::stats::ConsumerStats;
@@ -238,8 +238,8 @@ impl PushConsumerInner {
         let handling = self.tracer.as_ref().and_then(|tracer| Some((tracer, tracer.begun(&self.name, batch)?)));
         let began = Instant::now();
         let needs_lock = self.mode == ConsumeMode::Orderly && self.broadcast.is_none();
-        let lease = QueueLease { assigned: assigned.clone(), needs_lock, is_retry };
-        let action = self.call_handler(batch.to_vec(), Some(lease)).await;
+        let ownership = QueueOwnership { assigned: assigned.clone(), needs_lock, is_retry };
+        let action = self.call_handler(batch.to_vec(), Some(ownership)).await;
         let took = began.elapsed();
         let acknowledged = action == ConsumeAction::Ack;
         self.stats.handled(&assigned.queue.topic, batch.len(), took, acknowledged);
@@ -256,7 +256,11 @@ impl PushConsumerInner {
     }
 
     /// Fails the whole batch without a call if it has an unwanted tag. So callers keep such messages apart from the others.
-    pub(super) async fn call_handler(&self, batch: Vec<ReceivedMessage>, lease: Option<QueueLease>) -> ConsumeAction {
+    pub(super) async fn call_handler(
+        &self,
+        batch: Vec<ReceivedMessage>,
+        ownership: Option<QueueOwnership>,
+    ) -> ConsumeAction {
         if let Some(message) = batch.iter().find(|message| !self.subscribes_to(message)) {
             let error = format!(
                 "this consumer does not subscribe to the tag {:?} of {}: add that tag to all consumers of the group",
@@ -266,7 +270,7 @@ impl PushConsumerInner {
             tracing::warn!(group = %self.name, message_id = %message.message_id, %error, "a message was not handled");
             return ConsumeAction::Failed(error);
         }
-        self.handler.handle(batch, lease).await
+        self.handler.handle(batch, ownership).await
     }
 
     pub(super) fn drop_queue(&self, assigned: &Arc<AssignedQueue>) {

@@ -64,7 +64,7 @@ impl From<Verdict> for CheckResponse {
     }
 }
 
-/// Knows how the transactions of a producer group ended.
+/// Reports how the transactions of a producer group ended.
 ///
 /// Any client of the group may be asked, also about half messages that another process sent.
 pub trait TransactionChecker: Send + Sync + 'static {

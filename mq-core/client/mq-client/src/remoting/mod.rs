@@ -1,4 +1,4 @@
-//! Connections: frames in and out, requests matched with their responses, reconnecting. Knows no topic and no group.
+//! Connections: frames in and out, requests matched with their responses, reconnecting.
 
 mod connection;
 mod pool;

@@ -1,4 +1,4 @@
-//! One event of a message, in the text form that Apache's tools read. Does not know how it is sent.
+//! One event of a message, in the text form that Apache's tools read.
 //!
 //! Character 1 separates the fields of a record, and character 2 ends it. A missing text is `null`.
 

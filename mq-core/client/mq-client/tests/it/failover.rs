@@ -153,9 +153,9 @@ async fn a_half_that_no_master_took_is_sent_to_the_next_one() {
 #[tokio::test]
 async fn a_send_that_finds_no_master_until_its_deadline_is_not_in_doubt() {
     let registered = Arc::new(Mutex::new((0, "127.0.0.1:1".to_owned(), Some(Epoch(1)))));
-    let names = name_server(registered, Arc::default()).await;
+    let namesrv = name_server(registered, Arc::default()).await;
     // The first attempt is made however late it is, so only the send's own timeout may be short.
-    let builder = Producer::builder(&names.address).client_options(hourly).send_timeout(Duration::from_secs(1));
+    let builder = Producer::builder(&namesrv.address).client_options(hourly).send_timeout(Duration::from_secs(1));
     let producer = builder.build().await.expect("valid");
     let error = producer.send(Message::new("T", "x")).await.expect_err("nobody there");
     assert!(!error.may_be_stored() && error.to_string().contains("127.0.0.1:1"), "{error}");
@@ -164,21 +164,21 @@ async fn a_send_that_finds_no_master_until_its_deadline_is_not_in_doubt() {
 #[tokio::test]
 async fn send_has_only_the_usual_retries_when_a_single_broker_rejects_it() {
     let broker = ScriptedServer::broker(no_master).await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let producer = Producer::builder(&names.address).send_timeout(TEST_TIMEOUT).build().await.expect("valid");
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let producer = Producer::builder(&namesrv.address).send_timeout(TEST_TIMEOUT).build().await.expect("valid");
     let error = producer.send(Message::new("T", "x")).await.expect_err("rejected");
-    assert_eq!((error.attempts, names.request_count(request::GET_BROKER_CLUSTER_INFO)), (3, 0));
+    assert_eq!((error.attempts, namesrv.request_count(request::GET_BROKER_CLUSTER_INFO)), (3, 0));
 }
 
 #[tokio::test]
 async fn a_producer_that_starts_between_two_masters_waits_for_the_next() {
     let master = replica(Arc::default(), silence).await;
     let registered = Arc::new(Mutex::new((2, master.address.clone(), None)));
-    let names = name_server(registered.clone(), Arc::default()).await;
-    let builder = Producer::builder(&names.address).client_options(hourly).send_timeout(TEST_TIMEOUT);
+    let namesrv = name_server(registered.clone(), Arc::default()).await;
+    let builder = Producer::builder(&namesrv.address).client_options(hourly).send_timeout(TEST_TIMEOUT);
     let producer = builder.build().await.expect("valid");
     let elected = async {
-        wait_for_requests(&names, 1, request::GET_BROKER_CLUSTER_INFO).await;
+        wait_for_requests(&namesrv, 1, request::GET_BROKER_CLUSTER_INFO).await;
         *registered.lock() = (0, master.address.clone(), Some(Epoch(2)));
     };
     let (sent, ()) = tokio::join!(producer.send(Message::new("T", "x")), elected);

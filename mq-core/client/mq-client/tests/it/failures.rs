@@ -21,8 +21,8 @@ use tracing::{Dispatch, Level};
 use crate::cluster::{Cluster, HandlerLog, TEST_TIMEOUT, body, unique};
 use crate::scripted_brokers::{replica, silence, stored};
 
-async fn producer(names: &ScriptedServer) -> Producer {
-    let builder = Producer::builder(&names.address).group("g").send_timeout(TEST_TIMEOUT);
+async fn producer(namesrv: &ScriptedServer) -> Producer {
+    let builder = Producer::builder(&namesrv.address).group("g").send_timeout(TEST_TIMEOUT);
     builder.build().await.expect("valid")
 }
 
@@ -37,8 +37,8 @@ async fn send_moves_to_another_broker_when_the_rejection_is_retryable() {
     for code in [response::SYSTEM_BUSY, response::SERVICE_NOT_AVAILABLE, response::NO_PERMISSION] {
         let failing = ScriptedServer::broker(move |command| Some(command.error(code, "not now"))).await;
         let healthy = ScriptedServer::broker(|command| Some(stored(command))).await;
-        let names = ScriptedServer::name_server(&[("failing", &failing), ("healthy", &healthy)]).await;
-        let producer = producer(&names).await;
+        let namesrv = ScriptedServer::name_server(&[("failing", &failing), ("healthy", &healthy)]).await;
+        let producer = producer(&namesrv).await;
         for _ in 0..4 {
             let receipt = producer.send(Message::new("T", "x")).await.expect("the other broker takes it");
             assert_eq!(receipt.queue.broker_name, "healthy");
@@ -50,8 +50,8 @@ async fn send_moves_to_another_broker_when_the_rejection_is_retryable() {
 #[tokio::test]
 async fn a_static_order_keeps_its_queues_and_only_what_belongs_to_an_absent_broker_fails() {
     let here = ScriptedServer::broker(|command| Some(stored(command))).await;
-    let names = ScriptedServer::ordered_name_server(&[("here", &here)], Some("away:2;here:1")).await;
-    let builder = Producer::builder(&names.address).group("g").send_timeout(TEST_TIMEOUT);
+    let namesrv = ScriptedServer::ordered_name_server(&[("here", &here)], Some("away:2;here:1")).await;
+    let builder = Producer::builder(&namesrv.address).group("g").send_timeout(TEST_TIMEOUT);
     let producer = builder.build().await.expect("valid");
     let queues = producer.queues("T").await.expect("a route");
     let named: Vec<_> = queues.iter().map(|queue| (queue.broker_name.as_str(), queue.queue_id)).collect();
@@ -67,8 +67,8 @@ async fn a_static_order_keeps_its_queues_and_only_what_belongs_to_an_absent_brok
 #[tokio::test]
 async fn fatal_rejection_is_not_retried() {
     let broker = ScriptedServer::broker(|command| Some(command.error(response::MESSAGE_ILLEGAL, "no"))).await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let error = producer(&names).await.send(Message::new("T", "x")).await.expect_err("rejected");
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let error = producer(&namesrv).await.send(Message::new("T", "x")).await.expect_err("rejected");
     assert!(!error.may_be_stored(), "{error}");
     assert_eq!((error.attempts, broker.request_count(request::SEND_MESSAGE_V2)), (1, 1));
 }
@@ -77,8 +77,8 @@ async fn fatal_rejection_is_not_retried() {
 async fn a_half_in_doubt_is_reported_and_never_sent_again() {
     let silent = ScriptedServer::broker(|_| None).await;
     let other = ScriptedServer::broker(|_| None).await;
-    let names = ScriptedServer::name_server(&[("a", &silent), ("b", &other)]).await;
-    let producer = Producer::builder(&names.address).group("g").send_timeout(Duration::from_secs(3));
+    let namesrv = ScriptedServer::name_server(&[("a", &silent), ("b", &other)]).await;
+    let producer = Producer::builder(&namesrv.address).group("g").send_timeout(Duration::from_secs(3));
     let producer = producer.client_options(|options| {
         options.connect_timeout = TEST_TIMEOUT;
         options.request_timeout = TEST_TIMEOUT;
@@ -100,8 +100,8 @@ async fn verdict_is_in_doubt_when_it_times_out() {
         _ => Some(command.response(0)),
     })
     .await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let producer = producer(&names).await;
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let producer = producer(&namesrv).await;
     let half = producer.send_half(Message::new("T", "x")).await.expect("stored");
     let error = with_short_timeout(&producer).await.end(&half, Verdict::Commit).await.expect_err("no response");
     assert!(error.may_have_happened(), "{error}");
@@ -111,8 +111,8 @@ async fn verdict_is_in_doubt_when_it_times_out() {
 async fn half_message_has_no_receipt_when_not_durable() {
     for code in [response::FLUSH_DISK_TIMEOUT, response::SLAVE_NOT_AVAILABLE, response::FLUSH_SLAVE_TIMEOUT] {
         let broker = ScriptedServer::broker(move |command| Some(Command { code, ..stored(command) })).await;
-        let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-        let producer = producer(&names).await;
+        let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+        let producer = producer(&namesrv).await;
         let error = producer.send_half(Message::new("T", "x")).await.expect_err("not durable");
         assert!(error.may_be_stored(), "{error}");
         assert!(producer.send(Message::new("T", "x")).await.is_ok(), "a plain send reports it in its status");
@@ -123,8 +123,8 @@ async fn half_message_has_no_receipt_when_not_durable() {
 async fn a_half_surely_not_stored_may_go_to_another_broker() {
     let busy = ScriptedServer::broker(|command| Some(command.error(response::SYSTEM_BUSY, "busy"))).await;
     let healthy = ScriptedServer::broker(|command| Some(stored(command))).await;
-    let names = ScriptedServer::name_server(&[("busy", &busy), ("healthy", &healthy)]).await;
-    let half = producer(&names).await.send_half(Message::new("T", "x")).await.expect("the other broker takes it");
+    let namesrv = ScriptedServer::name_server(&[("busy", &busy), ("healthy", &healthy)]).await;
+    let half = producer(&namesrv).await.send_half(Message::new("T", "x")).await.expect("the other broker takes it");
     assert_eq!((&*half.broker_name, half.half_offset, half.log_offset.0), ("healthy", QueueOffset(3), 7));
 }
 
@@ -132,8 +132,8 @@ async fn a_half_surely_not_stored_may_go_to_another_broker() {
 #[tokio::test]
 async fn broker_that_rejects_the_heartbeat_is_unreachable_rather_than_unsupported() {
     let broker = ScriptedServer::start(|command| Some(command.error(response::SYSTEM_BUSY, "busy"))).await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let error = producer(&names).await.send_half(Message::new("T", "x").max_checks(3)).await.expect_err("not sent");
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let error = producer(&namesrv).await.send_half(Message::new("T", "x").max_checks(3)).await.expect_err("not sent");
     assert!(matches!(*error.reason, SendFailure::Call(CallError::Request(RequestError::Connect { .. }))), "{error}");
     assert!(broker.request_count(request::HEART_BEAT) > 0);
 }
@@ -182,8 +182,8 @@ async fn failing_broker_with_one_member(freed: HandlerLog) -> ScriptedServer {
 async fn unusable_lock_is_released_even_when_its_grant_was_lost() {
     let freed = HandlerLog::default();
     let broker = failing_broker_with_one_member(freed.clone()).await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let consumer = PushConsumer::builder(&names.address)
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let consumer = PushConsumer::builder(&namesrv.address)
         .group("g")
         .subscribe("T", Filter::all())
         .client_options(|options| options.request_timeout = Duration::from_secs(1))
@@ -201,8 +201,8 @@ async fn unusable_lock_is_released_even_when_its_grant_was_lost() {
 async fn silent_broker_does_not_affect_the_locks_of_a_healthy_one() {
     let silent = replica(Arc::new(AtomicBool::new(true)), silence).await;
     let healthy = replica(Arc::default(), silence).await;
-    let names = ScriptedServer::name_server(&[("a", &silent), ("b", &healthy)]).await;
-    let consumer = PushConsumer::builder(&names.address)
+    let namesrv = ScriptedServer::name_server(&[("a", &silent), ("b", &healthy)]).await;
+    let consumer = PushConsumer::builder(&namesrv.address)
         .group("g")
         .subscribe("T", Filter::all())
         .client_options(|options| options.request_timeout = Duration::from_secs(1))
@@ -243,8 +243,8 @@ async fn broker_that_rejects_the_first_commit(log: HandlerLog) -> ScriptedServer
 async fn queue_is_not_pulled_until_its_start_offset_is_committed() {
     let requests = HandlerLog::default();
     let broker = broker_that_rejects_the_first_commit(requests.clone()).await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let consumer = PushConsumer::builder(&names.address)
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let consumer = PushConsumer::builder(&namesrv.address)
         .group("g")
         .subscribe("T", Filter::all())
         .consume_from(ConsumeFrom::Last)
@@ -270,8 +270,9 @@ async fn an_unreachable_cluster_is_an_error_that_names_it() {
 #[tokio::test]
 async fn second_name_server_is_used_when_the_first_is_down() {
     let cluster = Cluster::start().await;
-    let names = format!("127.0.0.1:1;{}", cluster.name_servers);
-    let producer = Producer::builder(names).group(unique("g")).send_timeout(TEST_TIMEOUT).build().await.expect("valid");
+    let namesrv = format!("127.0.0.1:1;{}", cluster.name_servers);
+    let producer =
+        Producer::builder(namesrv).group(unique("g")).send_timeout(TEST_TIMEOUT).build().await.expect("valid");
     producer.send(Message::new(unique("failover"), "x")).await.expect("stored");
 }
 
@@ -387,17 +388,17 @@ async fn shutdown_completes_when_the_broker_does_not_respond() {
     for is_orderly in [false, true] {
         let is_silent = Arc::<AtomicBool>::default();
         let broker = replica(is_silent.clone(), silence).await;
-        let names = ScriptedServer::name_server(&[("b", &broker)]).await;
+        let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
         let builder =
-            PushConsumer::builder(&names.address).group("g").subscribe("T", Filter::all()).client_options(hour);
+            PushConsumer::builder(&namesrv.address).group("g").subscribe("T", Filter::all()).client_options(hour);
         let handler = |_: Vec<ReceivedMessage>| std::future::ready(ConsumeAction::Ack);
         let consumer =
             if is_orderly { builder.orderly(handler).start().await } else { builder.concurrent(handler).start().await };
         let consumer = consumer.expect("valid");
         eventually("both queues", async || consumer.queues().len() == 2).await;
         let pulls =
-            PullConsumer::builder(&names.address).group("pulls").client_options(hour).build().await.expect("valid");
-        let producer = Producer::builder(&names.address).group("p").client_options(hour);
+            PullConsumer::builder(&namesrv.address).group("pulls").client_options(hour).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv.address).group("p").client_options(hour);
         let producer = producer
             .topics(["T"])
             .options(|options| options.trace = Some("traces".into()))
@@ -415,8 +416,8 @@ async fn shutdown_completes_when_the_broker_does_not_respond() {
 #[tokio::test]
 async fn a_start_that_waits_for_a_silent_broker_can_be_stopped() {
     let broker = ScriptedServer::start(|_| None).await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let consumer = PushConsumer::builder(&names.address)
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let consumer = PushConsumer::builder(&namesrv.address)
         .group("g")
         .subscribe("T", Filter::all())
         .client_options(|options| options.request_timeout = Duration::from_secs(3600))

@@ -11,14 +11,14 @@ use crate::cluster::TEST_TIMEOUT;
 async fn lag_skips_a_broker_that_was_removed_but_not_one_that_is_down() {
     let named = |name| ClusterOptions { configuration: format!("brokerName={name}\n"), ..ClusterOptions::default() };
     let kept = Cluster::start(named("kept")).await.expect("starts");
-    let names = kept.name_servers();
-    let lost = Cluster::start_with(named("lost"), None, |config| config.name_servers = vec![names.clone()]);
+    let namesrv = kept.name_servers();
+    let lost = Cluster::start_with(named("lost"), None, |config| config.name_servers = vec![namesrv.clone()]);
     let mut lost = lost.await.expect("starts");
     let view = kept.node().expect("runs").watch_cluster();
     eventually("both masters are known", async || equal(view.borrow().masters.len(), 2)).await;
-    let admin = Admin::new(ClientOptions::new(&names)).expect("valid");
+    let admin = Admin::new(ClientOptions::new(&namesrv)).expect("valid");
     admin.create_topic("T", TopicSettings::with_queues(1)).await.expect("created");
-    let producer = Producer::builder(&names).group("p").send_timeout(TEST_TIMEOUT).build().await.expect("valid");
+    let producer = Producer::builder(&namesrv).group("p").send_timeout(TEST_TIMEOUT).build().await.expect("valid");
     let queues = producer.queues("T").await.expect("a route");
     for queue in &queues {
         producer.send_to_queue(Message::new("T", "one"), queue).await.expect("stored");
@@ -29,7 +29,7 @@ async fn lag_skips_a_broker_that_was_removed_but_not_one_that_is_down() {
     })
     .await;
     // Each new client reads the present route.
-    let lag = async || Client::new(ClientOptions::new(&names)).expect("valid").lag_before("g", &ends).await;
+    let lag = async || Client::new(ClientOptions::new(&namesrv)).expect("valid").lag_before("g", &ends).await;
     assert_eq!(lag().await, Ok(2));
 
     let is_down = |lag| matches!(lag, Err(ClientError::Route(RouteError::NoBroker { .. })));

@@ -18,8 +18,8 @@ fn moving(command: &Command) -> Command {
     command.error(response::SERVICE_NOT_AVAILABLE, MOVING)
 }
 
-async fn producer(names: &ScriptedServer) -> Producer {
-    Producer::builder(&names.address).group("g").send_timeout(TEST_TIMEOUT).build().await.expect("valid")
+async fn producer(namesrv: &ScriptedServer) -> Producer {
+    Producer::builder(&namesrv.address).group("g").send_timeout(TEST_TIMEOUT).build().await.expect("valid")
 }
 
 /// Returns a route in which each broker has one queue with its permission.
@@ -59,10 +59,10 @@ async fn half_message_follows_its_home_to_the_successor() {
     // The old broker has moved its keys, is removed, and is stopped.
     for brokers in [&[("old", &old, perm::READ), successor][..], &[("old", &old, 0), successor], &[successor]] {
         let route = route_of(brokers);
-        let names =
+        let namesrv =
             ScriptedServer::start(move |command| Some(command.response(0).with_body(route.to_json(command.version))))
                 .await;
-        let half = producer(&names).await.send_half(at_old_home()).await.expect("the successor takes it");
+        let half = producer(&namesrv).await.send_half(at_old_home()).await.expect("the successor takes it");
         assert_eq!(&*half.broker_name, "new");
     }
 }
@@ -75,17 +75,17 @@ async fn half_message_waits_at_its_home_without_using_retries() {
     })
     .await;
     let new = ScriptedServer::broker(|command| Some(stored(command))).await;
-    let names = ScriptedServer::name_server(&[("old", &old), ("new", &new)]).await;
-    let half = producer(&names).await.send_half(at_old_home()).await.expect("the fence is lifted");
+    let namesrv = ScriptedServer::name_server(&[("old", &old), ("new", &new)]).await;
+    let half = producer(&namesrv).await.send_half(at_old_home()).await.expect("the fence is lifted");
     assert_eq!(&*half.broker_name, "old");
 }
 
 #[tokio::test]
-async fn unordered_half_message_leaves_a_name_that_is_drained() {
+async fn unordered_half_message_leaves_a_broker_that_is_drained() {
     let old = ScriptedServer::broker(|command| Some(moving(command))).await;
     let new = ScriptedServer::broker(|command| Some(stored(command))).await;
-    let names = ScriptedServer::name_server(&[("old", &old), ("new", &new)]).await;
-    let producer = producer(&names).await;
+    let namesrv = ScriptedServer::name_server(&[("old", &old), ("new", &new)]).await;
+    let producer = producer(&namesrv).await;
     for _ in 0..4 {
         assert_eq!(&*producer.send_half(Message::new("T", "x")).await.expect("stored").broker_name, "new");
     }
@@ -99,11 +99,11 @@ async fn added_broker_gets_a_heartbeat_when_its_route_is_read() {
     let routes = [route_of(&brokers[..1]), route_of(&brokers)];
     let current = Arc::new(AtomicUsize::new(0));
     let served = current.clone();
-    let names = ScriptedServer::start(move |command| {
+    let namesrv = ScriptedServer::start(move |command| {
         Some(command.response(0).with_body(routes[served.load(Ordering::Relaxed)].to_json(command.version)))
     })
     .await;
-    let builder = Producer::builder(&names.address).group("g").topics(["T"]).client_options(|options| {
+    let builder = Producer::builder(&namesrv.address).group("g").topics(["T"]).client_options(|options| {
         options.route_interval = Duration::from_millis(10);
         options.heartbeat_interval = Duration::from_secs(3600);
     });

@@ -173,8 +173,8 @@ async fn admin_reports_users_for_each_broker() {
 #[tokio::test]
 async fn plain_client_learns_that_the_broker_requires_tls() {
     let broker = ScriptedServer::start(|command| Some(command.error(response::NO_PERMISSION, TLS_REQUIRED))).await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let builder = || Producer::builder(&names.address).send_timeout(TEST_TIMEOUT);
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let builder = || Producer::builder(&namesrv.address).send_timeout(TEST_TIMEOUT);
     let built = builder().topics(["T"]).build().await.err().expect("denied");
     let sent = builder().build().await.expect("valid").send(Message::new("T", "x")).await.expect_err("denied");
     assert!(built.is_denied() && built.to_string().contains(TLS_REQUIRED), "{built}");
@@ -209,8 +209,8 @@ async fn send_over_a_quota_is_retried_beyond_the_limit_of_retries() {
         _ => Some(stored(command)),
     });
     let broker = broker.await;
-    let names = ScriptedServer::name_server(&[("b", &broker)]).await;
-    let producer = Producer::builder(&names.address).send_timeout(TEST_TIMEOUT).build().await.expect("valid");
+    let namesrv = ScriptedServer::name_server(&[("b", &broker)]).await;
+    let producer = Producer::builder(&namesrv.address).send_timeout(TEST_TIMEOUT).build().await.expect("valid");
     producer.send(Message::new("T", "x")).await.expect("stored");
     assert_eq!(broker.request_count(request::SEND_MESSAGE_V2), 6);
 }
@@ -222,18 +222,18 @@ async fn denial_by_a_name_server_keeps_the_cached_route() {
     let admin = Admin::new(ClientOptions::new(&healthy.address)).expect("valid");
     let route: TopicRoute = eventually("the route", async || admin.route("T").await).await;
     let queries = AtomicU32::new(0);
-    let names = ScriptedServer::start(move |command| match queries.fetch_add(1, Ordering::Relaxed) {
+    let namesrv = ScriptedServer::start(move |command| match queries.fetch_add(1, Ordering::Relaxed) {
         0 => Some(command.response(0).with_body(route.to_json(command.version))),
         _ => Some(command.error(response::NO_PERMISSION, "authentication failed")),
     });
-    let names = names.await;
-    let builder = Producer::builder(&names.address).send_timeout(TEST_TIMEOUT).client_options(|options| {
+    let namesrv = namesrv.await;
+    let builder = Producer::builder(&namesrv.address).send_timeout(TEST_TIMEOUT).client_options(|options| {
         options.request_timeout = TEST_TIMEOUT;
     });
     let producer = builder.build().await.expect("valid");
     producer.send(Message::new("T", "x")).await.expect("stored");
     let refreshed = mq_client::RawClient::new(producer.client().clone()).refresh_queues("T").await;
-    assert_eq!((refreshed.expect("cached").len(), names.request_count(request::GET_ROUTEINFO_BY_TOPIC)), (1, 2));
+    assert_eq!((refreshed.expect("cached").len(), namesrv.request_count(request::GET_ROUTEINFO_BY_TOPIC)), (1, 2));
     producer.send(Message::new("T", "x")).await.expect("stored");
 }
 

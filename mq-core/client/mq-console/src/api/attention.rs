@@ -146,7 +146,7 @@ pub(super) fn attention(facts: &AttentionInputs, lines: &CommandLineFactory) -> 
             items.push(AttentionItem { broker: Some(nodes[0].row.name.clone()), ..cluster(AttentionKind::NoMaster) });
         }
     }
-    for BrokerRecord { name, state, successor, .. } in facts.view.names.values() {
+    for BrokerRecord { name, state, successor, .. } in facts.view.brokers.values() {
         let successor = successor.as_deref().unwrap_or_default();
         let detail = match state {
             BrokerState::Draining => format!("it is draining to {successor}"),
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_name_is_listed_until_it_is_removed() {
+    fn a_drained_broker_is_listed_until_it_is_removed() {
         for (state, items) in
             [(BrokerState::Active, 0), (BrokerState::Draining, 1), (BrokerState::Moved, 1), (BrokerState::Removed, 0)]
         {

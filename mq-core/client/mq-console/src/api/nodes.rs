@@ -50,7 +50,7 @@ pub(crate) struct BrokerNodeRow {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ArchiveStatus {
     bucket: String,
-    history: Option<String>,
+    branch: Option<String>,
     is_encrypted: bool,
     log_start: u64,
     log_end: u64,
@@ -72,7 +72,7 @@ impl From<TierStatus> for ArchiveStatus {
     fn from(status: TierStatus) -> Self {
         Self {
             bucket: status.bucket,
-            history: status.history,
+            branch: status.branch,
             is_encrypted: status.is_encrypted,
             log_start: status.start.0,
             log_end: status.uploaded_end.0,

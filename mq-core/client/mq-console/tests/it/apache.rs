@@ -18,7 +18,7 @@ async fn only_checkback_pages_fail_when_the_broker_is_apaches() {
     .await;
     console.until_routed(TOPIC).await;
     console.until("/api/session", |session| session["checkback"] == false).await;
-    for path in ["/api/transactions", "/api/timers", "/api/audit", "/api/history", "/api/groups/packers/rate"] {
+    for path in ["/api/transactions", "/api/timers", "/api/audit", "/api/time-series", "/api/groups/packers/rate"] {
         assert_eq!(problem(console.request(Method::GET, path)).await, "needs_checkback", "{path}");
     }
     assert_eq!(console.rejected("/api/login", json!({"user": "admin", "secret": "any"})).await, "login_unavailable");

@@ -74,13 +74,13 @@ async fn a_user_changes_things_from_another_machine_until_it_logs_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_needs_the_rights_of_its_visitor() {
+async fn time_series_needs_the_rights_of_its_visitor() {
     let cluster = SecuredCluster::start("");
     let browser = cluster.visit(Connection::Local).await;
     let admin = log_in(&browser, ADMIN).await;
     admin.post("/api/topics", orders()).await;
     let shop = log_in(&browser, SHOP).await;
-    for path in ["/api/history", "/api/history?topic=orders"] {
+    for path in ["/api/time-series", "/api/time-series?topic=orders"] {
         assert!(admin.get(path).await["samples"].is_array(), "{path}");
         assert_eq!(problem(shop.request(Method::GET, path)).await, "denied", "{path}");
     }

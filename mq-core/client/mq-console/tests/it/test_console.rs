@@ -23,7 +23,7 @@ pub(crate) const GROUP: &str = "packers";
 pub(crate) struct TestConsole {
     pub(crate) admin: Admin,
     pub(crate) producer: Producer,
-    names: String,
+    namesrv: String,
     address: SocketAddr,
     http: reqwest::Client,
 }
@@ -40,15 +40,16 @@ impl TestConsole {
     }
 
     pub(crate) async fn connect(options: ConsoleOptions) -> Self {
-        let names = options.name_servers.clone();
+        let namesrv = options.name_servers.clone();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let service = mq_console::router(options).unwrap().into_make_service_with_connect_info::<SocketAddr>();
         tokio::spawn(axum::serve(listener, service).into_future());
-        let admin = Admin::new(ClientOptions { request_timeout: TEST_TIMEOUT, ..ClientOptions::new(&names) }).unwrap();
+        let admin =
+            Admin::new(ClientOptions { request_timeout: TEST_TIMEOUT, ..ClientOptions::new(&namesrv) }).unwrap();
         let producer = Producer::builder("").client(admin.client().clone()).group("shop").send_timeout(TEST_TIMEOUT);
         let http = http_client();
-        Self { producer: producer.build().await.unwrap(), admin, names, address, http }
+        Self { producer: producer.build().await.unwrap(), admin, namesrv, address, http }
     }
 
     /// Waits until the name server knows a topic.
@@ -117,7 +118,7 @@ impl TestConsole {
 
     /// Prepares a consumer that reads [`TOPIC`] from its start, and commits and rebalances often.
     pub(crate) fn consumer(&self, group: &str) -> PushConsumerBuilder {
-        let builder = PushConsumer::builder(&self.names).group(group).subscribe(TOPIC, Filter::all());
+        let builder = PushConsumer::builder(&self.namesrv).group(group).subscribe(TOPIC, Filter::all());
         builder
             .client_options(|options| options.request_timeout = TEST_TIMEOUT)
             .consume_from(ConsumeFrom::First)

@@ -9,7 +9,7 @@ testCommonPages(test, inspect.commands);
 test("pages that need Checkback's own requests say so", async ({ page }) => {
   await page.goto("/");
   await expect(page.getByRole("note")).toContainText("These brokers are Apache RocketMQ's");
-  await expect(page.getByText("Apache's brokers keep no history")).toBeVisible();
+  await expect(page.getByText("Apache's brokers keep no time series")).toBeVisible();
   await inspect(page, "console-apache");
   for (const section of ["Transactions", "Delay and timers"]) {
     await visit(page, section);

@@ -10,12 +10,13 @@ const MAX_BYTES = 700 * 1024;
 testCommonPages(test, inspect);
 
 test("the charts show a lag from before the page was opened", async ({ page }) => {
-  const lag = async () => (await (await page.request.get("/api/history?group=shipping")).json()).samples.at(-1)?.lag;
+  const lag = async () =>
+    (await (await page.request.get("/api/time-series?group=shipping")).json()).samples.at(-1)?.lag;
   // A broker takes a sample every 30 s.
   await expect.poll(lag, { timeout: 60_000 }).toBe(10);
   await page.goto("/groups/shipping");
   await expect(page.getByRole("img", { name: /^Lag: at most 1\d$/ })).toBeVisible();
-  await inspect(page, "console-history");
+  await inspect(page, "console-time-series");
   for (const path of ["/", "/brokers/broker-a", "/topics/PARCEL_DUE"]) {
     await page.goto(path);
     await expect(page.getByRole("img", { name: /^Lag: at most [1-9]/ })).toBeVisible();

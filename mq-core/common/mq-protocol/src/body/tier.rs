@@ -11,8 +11,8 @@ pub struct TierStatus {
     pub enabled: bool,
     /// The bucket's URL with this broker's prefix.
     pub bucket: String,
-    /// `None` until the broker has found or begun a history.
-    pub history: Option<String>,
+    /// `None` until the broker has found or begun a branch.
+    pub branch: Option<String>,
     pub is_encrypted: bool,
     /// True if this broker uploads. Slaves only verify.
     pub is_leader: bool,

@@ -19,7 +19,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BACKOFF_POLLS: u32 = 16;
 /// The leader looks for expired parts once in this many poll intervals.
 const EXPIRY_POLLS: u32 = 60;
-/// The search for abandoned objects lists every history, so it is rare.
+/// The search for abandoned objects lists every branch, so it is rare.
 const ABANDONED_SCAN_INTERVAL: Duration = Duration::from_secs(3600);
 /// A lasting failure is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -181,7 +181,7 @@ pub(crate) async fn refresh_masters(broker: &Broker) {
 /// broker while it was down. A broker that knows no other broker does not wait.
 pub(crate) async fn read_records_at_start(broker: &Arc<Broker>) {
     let view = broker.metadata.cluster.view();
-    if view.names.len() == 1 || broker.replication.role.slave().is_some() {
+    if view.brokers.len() == 1 || broker.replication.role.slave().is_some() {
         return;
     }
     let reading = async {
@@ -189,7 +189,7 @@ pub(crate) async fn read_records_at_start(broker: &Arc<Broker>) {
             refresh_masters(broker).await;
         }
         let mut reads = Vec::new();
-        for name in view.names.keys() {
+        for name in view.brokers.keys() {
             if *name != broker.settings.config.broker_name {
                 reads.push(read_records(broker, name));
             }
@@ -208,7 +208,7 @@ pub(crate) async fn exchange_records(broker: Arc<Broker>, stop: CancellationToke
     let mut exchanges = HashMap::new();
     loop {
         let view = changes.borrow_and_update().clone();
-        if view.names != known.names && view.names.len() > 1 {
+        if view.brokers != known.brokers && view.brokers.len() > 1 {
             exchanges.clear();
             if let Err(error) = save_records(&broker, &view).await {
                 warn!(%error, "the list of the cluster's brokers could not be saved");
@@ -241,7 +241,7 @@ async fn exchange_until_done(broker: Arc<Broker>, name: String) {
 async fn exchange(broker: &Arc<Broker>, name: &str) -> Result<(), BrokerError> {
     let theirs = read_records(broker, name).await?;
     let ours = broker.metadata.cluster.view();
-    for record in ours.names.values() {
+    for record in ours.brokers.values() {
         if theirs.lacks(record) {
             commit_tables(broker).await?;
             broker
@@ -269,7 +269,7 @@ async fn read_records(broker: &Arc<Broker>, name: &str) -> Result<ClusterView, B
 }
 
 async fn save_records(broker: &Arc<Broker>, view: &ClusterView) -> Result<(), BrokerError> {
-    let records = view.names.values().cloned().collect();
+    let records = view.brokers.values().cloned().collect();
     broker.run_blocking(move |broker| broker.metadata.cluster.merge(records)).await
 }
 

@@ -1,4 +1,4 @@
-//! Runs the rounds of `peers/rate_leases.rs`. The voters are the name servers and the master of each broker, so
+//! Runs the rounds of `peers/rate_shares.rs`. The voters are the name servers and the master of each broker, so
 //! that two brokers with one name server survive the loss of any server. A lone broker sends nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use tracing::warn;
 
 use super::cluster::ask;
 use crate::broker::Broker;
-use crate::peers::rate_leases::{ROUND_INTERVAL, RoundResult};
+use crate::peers::rate_shares::{ROUND_INTERVAL, RoundResult};
 
 /// The connection to each voter, by address.
 type VoterClients = BTreeMap<String, Option<RpcClient>>;
@@ -34,10 +34,10 @@ impl Broker {
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     // Claims are kept only in memory, so a new master starts without them, like a restarted voter.
     *broker.peers.rate_claims.lock() = Some(ClaimTable::new(Instant::now()));
-    stop.run_until_cancelled(Box::pin(renew_leases(&broker))).await;
+    stop.run_until_cancelled(Box::pin(renew_shares(&broker))).await;
 }
 
-async fn renew_leases(broker: &Broker) {
+async fn renew_shares(broker: &Broker) {
     let cluster = broker.settings.config.cluster_name.clone();
     let mut claims = RateClaims { cluster, holder: fastrand::u32(..), round: 0, groups: BTreeMap::new() };
     let mut clients = VoterClients::new();
@@ -48,13 +48,13 @@ async fn renew_leases(broker: &Broker) {
         rounds.tick().await;
         let demands = sample_demands(broker);
         claims.round += 1;
-        claims.groups = broker.peers.rate_leases.lock().begin_round(demands);
+        claims.groups = broker.peers.rate_shares.lock().begin_round(demands);
         if claims.groups.is_empty() || broker.brokers_sharing_rates() == 1 {
             clients.clear();
             continue;
         }
         let result = exchange(broker, &mut clients, &claims).await;
-        broker.peers.rate_leases.lock().end_round(&claims, &result, Instant::now());
+        broker.peers.rate_shares.lock().end_round(&claims, &result, Instant::now());
         if !result.has_majority()
             && let Some(suppressed) = failures.count()
         {

@@ -43,7 +43,7 @@ pub(super) fn open_archive(
     let options = config.tier.archive.clone();
     let rules = Arc::new(ControlRecordRules);
     let archive = Archive::open(bucket, store.clone(), backend, options, rules, clock.clone())?;
-    archive.expect_history(settings.inherited().history.as_deref());
+    archive.expect_branch(settings.inherited().branch.as_deref());
     Ok(Some(archive))
 }
 
@@ -51,7 +51,7 @@ impl Settings {
     /// Fails if the master has an archive, and this node would lead without it against the operator's will.
     pub(super) fn check_tier_is_on(&self) -> Result<(), ConfigError> {
         let tier = &self.config.tier;
-        if tier.is_enabled() || self.inherited().history.is_none() {
+        if tier.is_enabled() || self.inherited().branch.is_none() {
             return Ok(());
         }
         if self.replicated().get("tieredStorageLevel").is_some_and(|level| level.eq_ignore_ascii_case("DISABLE")) {
@@ -93,7 +93,7 @@ impl Broker {
         TierStatus {
             enabled: true,
             bucket: archive.bucket().to_string(),
-            history: status.history,
+            branch: status.branch,
             is_encrypted: !self.settings.config.tier.is_unencrypted(),
             is_leader: self.replication.leads(),
             start: status.start,

@@ -166,7 +166,7 @@ impl Broker {
             self.leader_state.notifiers.timers.notify();
         }
         if let Some(archive) = &self.log.archive {
-            archive.expect_history(inherited.history.as_deref());
+            archive.expect_branch(inherited.branch.as_deref());
             self.log.retention_clock.set_archive_retention(live.archive_retention());
         }
         *self.settings.inherited.lock() = inherited;
@@ -205,8 +205,8 @@ impl Broker {
     /// Returns what slaves copy.
     pub(crate) fn shared_settings(&self) -> SharedSettings {
         let archive = self.log.archive.as_ref();
-        let history = archive.and_then(Archive::known_history);
-        let inherited = self.settings.inherited().for_slaves(&self.settings.live(), archive.is_some(), history);
+        let branch = archive.and_then(Archive::known_branch);
+        let inherited = self.settings.inherited().for_slaves(&self.settings.live(), archive.is_some(), branch);
         SharedSettings { changes: self.settings.replicated(), inherited }
     }
 
@@ -226,7 +226,7 @@ impl Broker {
         self.update_settings(&java_properties::print(master), &removed, |own| *own = inherited)?;
         let inherited = self.settings.inherited();
         if self.replication.role.slave().is_some()
-            && inherited.history.is_some()
+            && inherited.branch.is_some()
             && self.log.archive.is_some()
             && inherited.expires_archive_before(&self.settings.live())
         {

@@ -28,8 +28,8 @@ use crate::peers::clients::{Clients, GroupTopic};
 use crate::peers::connection::Connection;
 use crate::peers::held_requests::HeldRequests;
 use crate::peers::name_servers::NameServerState;
-use crate::peers::rate_leases::RateLeases;
 use crate::peers::rate_limiter::RateLimiter;
+use crate::peers::rate_shares::RateShares;
 use crate::peers::reminders::PendingRebalanceNotifications;
 use crate::peers::selector::{FilterCache, MessageSelector};
 use crate::stats::{BrokerMetricInstruments, Stats};
@@ -143,7 +143,7 @@ pub(crate) struct PeerRegistries {
     pub(crate) held: Arc<HeldRequests>,
     /// The token bucket of each group with a rate. Housekeeping removes those of deleted groups.
     pub(crate) rate_limiters: Mutex<HashMap<String, Arc<Mutex<RateLimiter>>>>,
-    pub(crate) rate_leases: Mutex<RateLeases>,
+    pub(crate) rate_shares: Mutex<RateShares>,
     /// The claims that this broker keeps as a voter. `None` until it leads.
     pub(crate) rate_claims: Mutex<Option<ClaimTable>>,
     pub(crate) name_servers: NameServerState,
@@ -157,7 +157,7 @@ impl PeerRegistries {
             filters: FilterCache::default(),
             held: Arc::new(HeldRequests::new(&config.pop)),
             rate_limiters: Mutex::default(),
-            rate_leases: Mutex::default(),
+            rate_shares: Mutex::default(),
             rate_claims: Mutex::default(),
             name_servers: NameServerState::at(
                 &config.name_servers,

@@ -23,8 +23,8 @@ pub(super) struct InheritedSettings {
     file_retention_seconds: u64,
     archive_retention_seconds: u64,
     keeps_expired_objects: bool,
-    /// The id of the archive's history. `None`: the master has no archive.
-    pub(super) history: Option<String>,
+    /// The id of the archive's branch. `None`: the master has no archive.
+    pub(super) branch: Option<String>,
 }
 
 impl InheritedSettings {
@@ -39,13 +39,13 @@ impl InheritedSettings {
     }
 
     /// Returns what the slaves of this node inherit. Without a tier, its own settings of the archive have no effect.
-    pub(super) fn for_slaves(mut self, live: &LiveConfig, has_tier: bool, history: Option<String>) -> Self {
+    pub(super) fn for_slaves(mut self, live: &LiveConfig, has_tier: bool, branch: Option<String>) -> Self {
         self.file_retention_seconds = live.file_reserved_time.as_secs();
         if has_tier {
             self.archive_retention_seconds = live.archive_retention().as_secs();
             self.keeps_expired_objects = !live.deletes_expired_objects;
         }
-        Self { history, ..self }
+        Self { branch, ..self }
     }
 
     pub(super) fn expires_archive_before(&self, live: &LiveConfig) -> bool {

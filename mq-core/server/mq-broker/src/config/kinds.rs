@@ -1,4 +1,5 @@
-//! Kinds of values: which texts of `broker.conf` each takes, and how a value is shown. Knows no settings.
+//! Kinds of values: which texts of `broker.conf` each takes, and how a value is shown. The settings themselves are in
+//! `table.rs`.
 
 use std::borrow::Cow;
 use std::fmt::Display;

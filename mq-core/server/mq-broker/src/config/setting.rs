@@ -1,4 +1,4 @@
-//! A row of the table of settings, with functions to set and show its value. Knows no single setting.
+//! A row of the table of settings, with functions to set and show its value. The rows themselves are in `table.rs`.
 
 use std::borrow::Cow;
 
@@ -25,7 +25,7 @@ pub enum SettingScope {
     Replicated,
     /// It is replicated, and a node also keeps messages at least as long as its master did (`InheritedSettings`).
     Retention,
-    /// It locates the archive. A node that does not find its master's history there cannot lead.
+    /// It locates the archive. A node that does not find its master's branch there cannot lead.
     Archive,
     /// The master of a group rejects a replica with another value.
     Identical,

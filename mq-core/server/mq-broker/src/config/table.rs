@@ -564,7 +564,7 @@ const TIER: &[Setting] = &[
         &ConfigField(|c| &mut c.tier.archive.part_bytes, PART_BYTES),
     )
     .help(
-        "One object has about this much of the log. An existing history keeps its value. RocketMQ does not have \
+        "One object has about this much of the log. An existing branch keeps its value. RocketMQ does not have \
          this setting.",
     ),
     setting(

@@ -41,7 +41,7 @@ const ALL_OFFSETS: i32 = 3;
 pub(crate) enum ReplicatedTableName {
     /// It has signing keys. It comes first, so that a failure to apply another table cannot delay a revocation.
     Users,
-    /// The replicated settings that tools have changed, the retention, and the archive's history. It comes before the
+    /// The replicated settings that tools have changed, the retention, and the archive's branch. It comes before the
     /// topics, so that a new replica does not apply its own retention to them.
     Settings,
     Topics,

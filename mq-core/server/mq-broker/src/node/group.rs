@@ -32,10 +32,10 @@ use crate::handle::RequestTarget;
 
 /// How often a slave applies control records, and a replica tests its disk.
 pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// A stopping replica relays until no client has relied on it for at least this long.
-const RELAY_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest time for which a stopping replica relays. Apache's clients query routes every 30 s.
-const MAX_RELAY_TIME: Duration = Duration::from_secs(35);
+/// A stopping replica forwards requests until no client has relied on it for at least this long.
+const FORWARDING_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time for which a stopping replica forwards requests. Apache's clients query routes every 30 s.
+const MAX_FORWARDING_TIME: Duration = Duration::from_secs(35);
 /// A stopping replica no longer waits for idle clients once no other replica could lead for this long: the whole group
 /// stops.
 const NO_SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,7 +67,7 @@ pub(super) fn member(config: &BrokerConfig, backend: Arc<dyn Backend>) -> Result
 }
 
 impl Node {
-    /// Serves until `shutdown`. Then a master hands over, and the replica relays for as long as clients rely on it.
+    /// Serves until `shutdown`. Then a master hands over, and the replica forwards requests for as long as clients rely on it.
     pub(super) async fn run_in_group(
         &self,
         member: &Arc<Member>,
@@ -124,24 +124,24 @@ impl Node {
             }
             registration.stop().await;
         }
-        self.relay_while_needed(member, stepped_down_at).await;
+        self.forward_while_needed(member, stepped_down_at).await;
         Ok(())
     }
 
-    /// Waits while clients use the relay, or may still do so. A connected client can have a former master in its route
+    /// Waits while clients rely on forwarding, or may still do so. A connected client can have a former master in its route
     /// until it next asks the name servers, however rarely it sends.
-    async fn relay_while_needed(&self, member: &Member, stepped_down_at: Option<Instant>) {
+    async fn forward_while_needed(&self, member: &Member, stepped_down_at: Option<Instant>) {
         let began = Instant::now();
         let is_within = |since: Option<Instant>, limit| since.is_some_and(|since| since.elapsed() < limit);
         let mut successor_seen_at = None;
         // A client sends nothing while its request waits for the master's slaves.
-        let unused_for = RELAY_IDLE_TIMEOUT.max(self.handle.config().replication.slave_timeout);
-        while began.elapsed() < MAX_RELAY_TIME {
+        let unused_for = FORWARDING_IDLE_TIMEOUT.max(self.handle.config().replication.slave_timeout);
+        while began.elapsed() < MAX_FORWARDING_TIME {
             successor_seen_at = member.has_successor().then(Instant::now).or(successor_seen_at);
             let has_other_master = matches!(self.handle.target(), RequestTarget::Master { .. });
             let is_used = self.remoting.unused_for() < unused_for && has_other_master;
             let may_be_used = self.remoting.has_connections()
-                && is_within(stepped_down_at, MAX_RELAY_TIME)
+                && is_within(stepped_down_at, MAX_FORWARDING_TIME)
                 && is_within(successor_seen_at, NO_SUCCESSOR_TIMEOUT);
             if !is_used && !may_be_used {
                 return;

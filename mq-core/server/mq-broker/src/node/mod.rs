@@ -80,7 +80,7 @@ pub struct Node {
 
 impl Node {
     /// Opens the store, which blocks the thread. A replica of a group only reads the directory's identity, or gives an
-    /// empty directory one. Its store opens in [`Node::run`], while clients are relayed already.
+    /// empty directory one. Its store opens in [`Node::run`], while requests are forwarded already.
     pub fn open(options: NodeOptions) -> Result<Self, StartError> {
         let NodeOptions { config, backend, clock } = options;
         let backend = backend.map_or_else(|| file_backend(&config), Ok)?;

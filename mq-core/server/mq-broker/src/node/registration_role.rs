@@ -13,7 +13,7 @@ use crate::handle::NodeHandle;
 use crate::peers::name_servers::RegistrationRole;
 
 /// How long a former master stays registered as one. Its successor replaces it well within this time, and until then it
-/// relays.
+/// forwards requests.
 pub(super) const FORMER_MASTER_GRACE: Duration = Duration::from_secs(2);
 
 /// Keeps the broker's [`RegistrationRole`] up to date. It begins when the `former` registration of this address has

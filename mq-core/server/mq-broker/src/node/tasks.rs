@@ -9,8 +9,8 @@ use tracing::error;
 
 use crate::background::registration;
 use crate::background::{
-    archive, checkback, cluster, deletions, drain, expansion, history, housekeeping, lite, rate_claims, rebalance,
-    recording, retention, revival, topic_retention, transactions,
+    archive, checkback, cluster, deletions, drain, expansion, housekeeping, lite, rate_claims, rebalance, recording,
+    retention, revival, time_series, topic_retention, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -51,7 +51,7 @@ impl TaskGroup {
         tasks.task("loading and saving of transactions", transactions::run);
         tasks.task("discovery of other masters", cluster::watch_masters);
         tasks.task("housekeeping", housekeeping::run);
-        tasks.task("history of rates and lag", history::run);
+        tasks.task("time series of rates and lag", time_series::run);
         tasks.task("retention", retention::run);
         tasks.task("retention of topics", topic_retention::run);
         if broker.log.archive.is_some() {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// What a connection has proved so far.
 pub(super) struct ClientAuthentication {
-    /// True if the client has a node certificate. Behind a relay, the relay has verified that.
+    /// True if the client has a node certificate. For a forwarded client, the forwarding replica has verified that.
     pub(super) is_node: bool,
     /// `None`: the client has authenticated, or does not have to.
     pending: Option<UnauthenticatedPermit>,

@@ -1,4 +1,4 @@
-//! A client's connection, independent of what serves it. In a replica group it passes between a session and the relay
+//! A client's connection, independent of what serves it. In a replica group it passes between a local and a forwarding session
 //! when the master changes, and the client notices nothing.
 
 use std::collections::VecDeque;

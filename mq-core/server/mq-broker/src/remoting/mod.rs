@@ -4,10 +4,10 @@
 
 mod authentication;
 mod client;
+mod forwarding;
 mod handlers;
 mod metrics;
 mod pushes;
-mod relay;
 mod reply;
 mod request_table;
 pub(crate) mod router;

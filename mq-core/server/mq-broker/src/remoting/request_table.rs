@@ -2,7 +2,7 @@
 //! rejected.
 //!
 //! The operation's row in `service/operation.rs` has its permission and required role, and whether it is retried and
-//! relayed.
+//! forwarded.
 
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
@@ -89,7 +89,7 @@ fn find(code: i32) -> Option<RequestTableRow> {
         CLEAN_UNUSED_TOPIC => single(CleanTopics, admin::clean_unused_topics),
         CLEAN_EXPIRED_CONSUMEQUEUE => single(CleanStore, admin::clean_queues),
         DELETE_EXPIRED_COMMITLOG => single(CleanStore, admin::clean_log),
-        FORK_TIER_HISTORY => single(ForkTierHistory, admin::fork_tier_history),
+        FORK_TIER_BRANCH => single(ForkTierBranch, admin::fork_tier_branch),
         TXN_CHECK => single(CheckTransaction, admin::check_transaction),
         TXN_RESOLVE => single(ResolveTransactions, admin::resolve_transaction),
         TXN_RESUME => single(ResolveTransactions, admin::resume_transaction),
@@ -109,7 +109,7 @@ fn find(code: i32) -> Option<RequestTableRow> {
         LIST_TOPICS => single(List, describe::topic_summaries),
         LIST_GROUPS => single(List, describe::group_summaries),
         // The subject in the body decides which right the caller needs.
-        GET_HISTORY => single(List, describe::history),
+        GET_TIME_SERIES => single(List, describe::time_series),
         GET_TOPIC_CONFIG => single(DescribeTopic, describe::topic),
         GET_TOPIC_STATS_INFO => single(DescribeTopic, describe::topic_stats),
         QUERY_TOPIC_CONSUME_BY_WHO => single(DescribeTopic, describe::groups_of_topic),
@@ -252,14 +252,14 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_about_one_replica_are_not_relayed() {
-        let local = codes(|operation| !operation.is_relayed());
+    fn only_requests_about_one_replica_are_not_forwarded() {
+        let local = codes(|operation| !operation.is_forwarded());
         assert_eq!(local, [25, 26, 28, 306, 329, 907, 1007, 7016, 7019, 7035, 7111, 7112, 7114, 7115]);
     }
 
     #[test]
     fn code_without_a_row_is_rejected() {
-        for code in [-1, 4711, request::RELAYED_FOR, request::REGISTER_USER_TABLE] {
+        for code in [-1, 4711, request::FORWARDED_FOR, request::REGISTER_USER_TABLE] {
             assert_eq!(row(code).err().map(|error| error.kind()), Some(ErrorKind::Unsupported), "{code}");
         }
     }

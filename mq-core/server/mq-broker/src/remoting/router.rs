@@ -1,4 +1,4 @@
-//! Gives each connection to a session while the node serves clients, and to the relay otherwise. Connections to a
+//! Gives each connection to a session while the node serves clients, and forwards it otherwise. Connections to a
 //! replica stay open through all changes of its role. Connections of other protocols go to the HTTP/2 handler.
 //! TLS ends here for all of them. Probes get their response here, in plain text and in every role.
 
@@ -12,7 +12,7 @@ use mq_net::{
     Protocol, Stream, UnauthenticatedConnections, accept_client,
 };
 use mq_protocol::codes::request;
-use mq_protocol::group::{self, RelayedClientAnnouncement};
+use mq_protocol::group::{self, ForwardedClientAnnouncement};
 use mq_protocol::ids::Epoch;
 use mq_store::Backend;
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ use tracing::debug;
 
 use super::authentication::ClientAuthentication;
 use super::client::AcceptedClientStream;
-use super::relay::RelaySession;
+use super::forwarding::ForwardingSession;
 use super::session::{ServeOutcome, Session};
 use crate::handle::{NodeHandle, ServicePermit};
 use crate::limits::{DRAIN_TIMEOUT, max_connections};
@@ -34,7 +34,7 @@ pub(crate) struct ClientRouter {
     pub(super) files: Arc<dyn Backend>,
     /// How long a request waits for a master.
     pub(super) master_timeout: Duration,
-    /// When the relay last got a request that shows a client to rely on this address.
+    /// When a forwarding session last got a request that shows a client to rely on this address.
     pub(super) last_used: Mutex<Option<Instant>>,
     /// Has a token for each open remoting connection. Only their clients can have this address from a stale route.
     connections: TaskTracker,
@@ -72,7 +72,7 @@ impl ClientRouter {
         accept.run(listeners, stop.cancelled(), serve).await;
     }
 
-    /// Returns how long ago a client last relied on the relay.
+    /// Returns how long ago a client last relied on forwarding.
     pub(crate) fn unused_for(&self) -> Duration {
         self.last_used.lock().map_or(Duration::MAX, |used| used.elapsed())
     }
@@ -148,27 +148,27 @@ impl ClientRouter {
             return;
         }
         let Ok(Ok(first)) = timeout_at(deadline, client.stream.reader.next()).await else { return };
-        let mut relayed_in = None;
-        let may_relay = client.authentication.is_node || !self.node.relays_must_be_nodes();
-        if may_relay && first.code == request::RELAYED_FOR && !first.is_response() {
-            let Ok(relayed) = group::decode::<RelayedClientAnnouncement>(&first.body) else { return };
-            client.address = relayed.client;
-            // The connection now has the identity of the relay's client, and never the relay's own.
-            client.authentication.is_node &= relayed.is_node;
-            relayed_in = Some(relayed.epoch);
+        let mut forwarded_in = None;
+        let may_forward = client.authentication.is_node || !self.node.forwarders_must_be_nodes();
+        if may_forward && first.code == request::FORWARDED_FOR && !first.is_response() {
+            let Ok(forwarded) = group::decode::<ForwardedClientAnnouncement>(&first.body) else { return };
+            client.address = forwarded.client;
+            // The connection now has the identity of the forwarded client, and never that of the forwarding replica.
+            client.authentication.is_node &= forwarded.is_node;
+            forwarded_in = Some(forwarded.epoch);
         } else {
             client.pending_requests.push_back(first);
         }
-        while self.serve_in_current_role(&mut client, relayed_in).await == ServeOutcome::Paused {}
+        while self.serve_in_current_role(&mut client, forwarded_in).await == ServeOutcome::Paused {}
     }
 
     async fn serve_in_current_role(
         &self,
         client: &mut AcceptedClientStream,
-        relayed_in: Option<Epoch>,
+        forwarded_in: Option<Epoch>,
     ) -> ServeOutcome {
         let Some(permit) = self.node.try_acquire() else {
-            return RelaySession::new(self, client, relayed_in).run().await;
+            return ForwardingSession::new(self, client, forwarded_in).run().await;
         };
         for request in client.cached_heartbeat.requests().iter().rev() {
             client.pending_requests.push_front(request.clone());

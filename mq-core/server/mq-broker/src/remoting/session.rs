@@ -88,7 +88,7 @@ enum RequestStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServeOutcome {
     Closed,
-    /// Every request has its response or is requeued, so that another session or the relay can continue.
+    /// Every request has its response or is requeued, so that another session, local or forwarding, can continue.
     Paused,
 }
 

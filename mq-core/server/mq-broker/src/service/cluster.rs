@@ -246,7 +246,7 @@ pub(super) fn check_owner(
     if view.resolve(own) == owner {
         return Err(BrokerError::moving(own));
     }
-    match view.names.get(owner) {
+    match view.brokers.get(owner) {
         Some(BrokerRecord { state: BrokerState::Draining, successor: Some(successor), .. }) if successor == own => {
             Err(BrokerError::moving(owner))
         }
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_placement_prefers_the_static_order_then_active_names() {
+    fn first_placement_prefers_the_static_order_then_active_brokers() {
         let draining = BrokerRecord { state: BrokerState::Draining, ..BrokerRecord::active("c") };
         let records = [BrokerRecord::active("a"), BrokerRecord::active("b"), draining];
         for (queues, order, expected) in [

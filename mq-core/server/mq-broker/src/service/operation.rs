@@ -25,13 +25,13 @@ struct OperationRequirements {
     role: RequiredRole,
     barrier: PreResponseCheck,
     is_retryable: bool,
-    is_relayed: bool,
+    is_forwarded: bool,
 }
 
 macro_rules! operations {
     ($(
         $name:ident: $permission:ident $([$($action:ident)|+])?,
-        $role:ident, $barrier:ident, $is_retryable:literal, $is_relayed:literal;
+        $role:ident, $barrier:ident, $is_retryable:literal, $is_forwarded:literal;
     )+) => {
         /// A row of the table. Calls of the [`Service`] with equal requirements share one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ macro_rules! operations {
                         role: RequiredRole::$role,
                         barrier: PreResponseCheck::$barrier,
                         is_retryable: $is_retryable,
-                        is_relayed: $is_relayed,
+                        is_forwarded: $is_forwarded,
                     }),+
                 }
             }
@@ -54,7 +54,7 @@ macro_rules! operations {
 }
 
 operations! {
-    //                        permission                 role           barrier     retryable  relayed
+    //                        permission                 role           barrier     retryable  forwarded
     Send:                     Topic[Pub],                InSyncMaster,  None,       false,     true;
     PlaceKeys:                Topic[Pub],                LeadingMaster, None,       true,      true;
     // A reply to another topic than the cluster's reply topic also needs the permission of a send.
@@ -124,7 +124,7 @@ operations! {
     ResolveTransactions:      Cluster[Update],           InSyncMaster,  None,       false,     true;
     ResumeHalfMessage:        Topic[Update],             InSyncMaster,  None,       false,     true;
     ForgetOutbox:             Cluster[Update],           Any,           None,       false,     true;
-    ForkTierHistory:          SuperUser,                 LeadingMaster, None,       false,     true;
+    ForkTierBranch:           SuperUser,                 LeadingMaster, None,       false,     true;
     // Apache's broker does something that this one never needs.
     NoOp:                     Cluster[Update],           Any,           None,       false,     true;
 
@@ -155,8 +155,8 @@ impl Operation {
     }
 
     /// Returns true if a replica that does not lead passes the request on. The others are about the replica itself.
-    pub(crate) fn is_relayed(self) -> bool {
-        self.row().is_relayed
+    pub(crate) fn is_forwarded(self) -> bool {
+        self.row().is_forwarded
     }
 
     pub(super) fn barrier(self) -> PreResponseCheck {

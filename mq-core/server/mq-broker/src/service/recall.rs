@@ -59,11 +59,11 @@ impl Service {
 fn has_timers_of(broker: &Broker, name: &str) -> bool {
     let view = broker.metadata.cluster.view();
     let successor_of = |name: &&str| {
-        let record = view.names.get(*name)?;
+        let record = view.brokers.get(*name)?;
         if record.state == BrokerState::Removed { record.successor.as_deref() } else { None }
     };
     // The bound ends a cycle, which only wrong records can form.
-    let mut owners = std::iter::successors(Some(name), successor_of).take(view.names.len() + 1);
+    let mut owners = std::iter::successors(Some(name), successor_of).take(view.brokers.len() + 1);
     owners.any(|owner| owner == broker.settings.config.broker_name)
 }
 

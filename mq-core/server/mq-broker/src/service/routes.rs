@@ -122,15 +122,15 @@ async fn find_route(
 }
 
 /// Asks these brokers for their queues of a topic. Fails if none has any, and one cannot be reached.
-async fn queues_at(broker: &Broker, names: &[&str], topic: &str) -> Result<Vec<MasterQueues>, BrokerError> {
+async fn queues_at(broker: &Broker, brokers: &[&str], topic: &str) -> Result<Vec<MasterQueues>, BrokerError> {
     let mut reads = Vec::new();
-    for name in names {
+    for name in brokers {
         reads.push(placement_at(broker, name, topic, None));
     }
     let replies = join_all(reads).await;
     let mut masters = Vec::new();
     let mut failure = None;
-    for (&name, reply) in names.iter().zip(replies) {
+    for (&name, reply) in brokers.iter().zip(replies) {
         match reply {
             Ok(reply) if reply.write_queues > 0 => {
                 let queues = QueueData {
@@ -168,7 +168,7 @@ fn complete_route(masters: &mut Vec<MasterQueues>, silent: &[&str], view: &Clust
         }
     }
     masters.retain_mut(|master| {
-        let state = view.names.get(&master.queues.broker_name).map_or(BrokerState::Active, |record| record.state);
+        let state = view.brokers.get(&master.queues.broker_name).map_or(BrokerState::Active, |record| record.state);
         // Producers choose the home of a new order key among the writable queues.
         if state != BrokerState::Active {
             master.queues.perm &= !perm::WRITE;

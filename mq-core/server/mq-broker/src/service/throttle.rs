@@ -40,7 +40,7 @@ impl ReadPermit {
         let reader = ReaderId(BuildHasherDefault::<DefaultHasher>::default().hash_one(reader));
         let limiter = Arc::clone(broker.peers.rate_limiters.lock().entry(group.group_name.clone()).or_default());
         let brokers = broker.brokers_sharing_rates();
-        let share = broker.peers.rate_leases.lock().share(&group.group_name, brokers, std::time::Instant::now());
+        let share = broker.peers.rate_shares.lock().share(&group.group_name, brokers, std::time::Instant::now());
         let granted = limiter.lock().acquire(reader, wanted, share * f64::from(rate), broker.clock.uptime());
         match granted {
             Ok(messages) => Ok(Self { messages, limiter: Some(limiter) }),

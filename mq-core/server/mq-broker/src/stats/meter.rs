@@ -48,10 +48,10 @@ pub(crate) struct ThroughputMeter {
     bytes: AtomicU64,
     /// The value of `messages` at the last call of [`ThroughputMeter::take_new_messages`].
     taken_messages: AtomicU64,
-    history: Mutex<MeterHistory>,
+    windows: Mutex<MeterWindows>,
 }
 
-struct MeterHistory {
+struct MeterWindows {
     minute: MeterSamples,
     hour: MeterSamples,
     day: MeterSamples,
@@ -69,7 +69,7 @@ impl ThroughputMeter {
             messages: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             taken_messages: AtomicU64::new(0),
-            history: Mutex::new(MeterHistory { minute: start(), hour: start(), day: start(), changed: now }),
+            windows: Mutex::new(MeterWindows { minute: start(), hour: start(), day: start(), changed: now }),
         }
     }
 
@@ -95,26 +95,26 @@ impl ThroughputMeter {
 
     pub(super) fn sample(&self, now: UnixMillis) {
         let counted = self.counted();
-        let mut history = self.history.lock();
-        if history.minute.0.back().is_some_and(|(_, last)| *last != counted) {
-            history.changed = now;
+        let mut windows = self.windows.lock();
+        if windows.minute.0.back().is_some_and(|(_, last)| *last != counted) {
+            windows.changed = now;
         }
-        history.minute.sample(MINUTE, now, counted);
-        history.hour.sample(HOUR, now, counted);
-        history.day.sample(DAY, now, counted);
+        windows.minute.sample(MINUTE, now, counted);
+        windows.hour.sample(HOUR, now, counted);
+        windows.day.sample(DAY, now, counted);
     }
 
     pub(super) fn is_expired(&self, now: UnixMillis) -> bool {
-        let history = self.history.lock();
-        now.since(history.changed) > IDLE_RETENTION
-            && history.minute.0.back().is_some_and(|(_, last)| *last == self.counted())
+        let windows = self.windows.lock();
+        now.since(windows.changed) > IDLE_RETENTION
+            && windows.minute.0.back().is_some_and(|(_, last)| *last == self.counted())
     }
 
     pub(super) fn window_stats(&self, now: UnixMillis, amount: fn(&MeterCounts) -> u64) -> MinuteHourDayStats {
         self.sample(now);
         let counted = self.counted();
-        let history = self.history.lock();
-        [&history.minute, &history.hour, &history.day].map(|samples| samples.span(now, counted, amount))
+        let windows = self.windows.lock();
+        [&windows.minute, &windows.hour, &windows.day].map(|samples| samples.span(now, counted, amount))
     }
 
     pub(super) fn messages_in_minute(&self, now: UnixMillis) -> WindowStats {

@@ -4,12 +4,12 @@
 //! counters by the broker's clock. Readers get these samples and the present values.
 
 mod histogram;
-mod history;
 mod instruments;
 mod meter;
 mod named_stats;
 mod reader;
 mod rpc;
+mod time_series;
 mod totals;
 
 use std::collections::HashMap;
@@ -17,18 +17,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::quality::RandomState;
-use mq_protocol::body::HistorySubject;
+use mq_protocol::body::TimeSeriesSubject;
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::topic;
 use mq_store::{Clock, MessageArrival};
 use parking_lot::{Mutex, RwLock};
 
 pub(crate) use histogram::{BucketBounds, Histogram, HistogramSnapshot};
-pub(crate) use history::{Activities, Activity, History};
 pub(crate) use instruments::{BrokerMetricInstruments, LatencyByOutcome};
 pub(crate) use meter::{MeterCounts, ThroughputMeter};
 pub(crate) use reader::ConsumptionMeter;
 pub(crate) use rpc::{RpcLatencyHistograms, RpcMetricLabels};
+pub(crate) use time_series::{Activities, Activity, TimeSeriesTable};
 use totals::MessageTotalMeters;
 pub(crate) use totals::{DailyMessageTotals, MessageTotalsSnapshot};
 
@@ -49,7 +49,7 @@ pub(crate) struct Stats {
     sent_back: GroupTopicMeters<ThroughputMeter>,
     /// The time of the meters' last sample.
     sampled: Mutex<UnixMillis>,
-    pub(crate) history: Mutex<History>,
+    pub(crate) time_series: Mutex<TimeSeriesTable>,
 }
 
 /// Counts the messages of a topic that became readable.
@@ -128,7 +128,7 @@ impl Stats {
             readers: GroupTopicMeters::default(),
             sent_back: GroupTopicMeters::default(),
             sampled: Mutex::new(now),
-            history: Mutex::default(),
+            time_series: Mutex::default(),
         }
     }
 
@@ -258,11 +258,11 @@ impl Stats {
     pub(crate) fn take_activities(&self) -> Activities {
         let arrived = self.totals.put.take_new_messages();
         let delivered = self.totals.got.take_new_messages();
-        let mut activities = Activities::from([(HistorySubject::broker(), Activity { arrived, delivered, lag: 0 })]);
+        let mut activities = Activities::from([(TimeSeriesSubject::broker(), Activity { arrived, delivered, lag: 0 })]);
         for (name, topic) in self.topics.read().iter() {
             let arrived = topic.meter.take_new_messages();
             if arrived > 0 {
-                activities.insert(HistorySubject::topic(name), Activity { arrived, ..Activity::default() });
+                activities.insert(TimeSeriesSubject::topic(name), Activity { arrived, ..Activity::default() });
             }
         }
         for (group, topics) in self.readers.0.read().groups.iter() {
@@ -271,8 +271,8 @@ impl Stats {
                 if delivered == 0 {
                     continue;
                 }
-                let of_topic = (!topic::is_system_group(group)).then(|| HistorySubject::topic(name));
-                for subject in of_topic.into_iter().chain([HistorySubject::group(group)]) {
+                let of_topic = (!topic::is_system_group(group)).then(|| TimeSeriesSubject::topic(name));
+                for subject in of_topic.into_iter().chain([TimeSeriesSubject::group(group)]) {
                     let activity = activities.entry(subject).or_default();
                     activity.delivered = activity.delivered.saturating_add(delivered);
                 }
@@ -282,14 +282,14 @@ impl Stats {
     }
 
     pub(crate) fn forget_topic(&self, topic: &str) {
-        self.history.lock().forget(&HistorySubject::topic(topic));
+        self.time_series.lock().forget(&TimeSeriesSubject::topic(topic));
         self.topics.write().remove(topic);
         self.readers.retain(|_, name, _| name != topic);
         self.sent_back.retain(|_, name, _| name != topic);
     }
 
     pub(crate) fn forget_group(&self, group: &str) {
-        self.history.lock().forget(&HistorySubject::group(group));
+        self.time_series.lock().forget(&TimeSeriesSubject::group(group));
         self.readers.retain(|name, _, _| name != group);
         self.sent_back.retain(|name, _, _| name != group);
     }

@@ -52,10 +52,10 @@ pub(super) struct MessageTotalMeters {
     timers_linked: AtomicU64,
     timers_fired: AtomicU64,
     zone: TimeZone,
-    history: Mutex<MessageTotalsHistory>,
+    past: Mutex<PastMessageTotals>,
 }
 
-struct MessageTotalsHistory {
+struct PastMessageTotals {
     day: Option<Date>,
     yesterday_morning: MessageTotalsSnapshot,
     this_morning: MessageTotalsSnapshot,
@@ -65,7 +65,7 @@ struct MessageTotalsHistory {
 impl MessageTotalMeters {
     pub(super) fn new(now: UnixMillis) -> Self {
         let zone = TimeZone::system();
-        let history = MessageTotalsHistory {
+        let past = PastMessageTotals {
             day: date(&zone, now),
             yesterday_morning: MessageTotalsSnapshot::default(),
             this_morning: MessageTotalsSnapshot::default(),
@@ -80,7 +80,7 @@ impl MessageTotalMeters {
             timers_linked: AtomicU64::new(0),
             timers_fired: AtomicU64::new(0),
             zone,
-            history: Mutex::new(history),
+            past: Mutex::new(past),
         }
     }
 
@@ -126,26 +126,26 @@ impl MessageTotalMeters {
         self.got.sample(now);
         let amounts = self.amounts();
         let today = date(&self.zone, now);
-        let mut history = self.history.lock();
-        if today != history.day {
+        let mut past = self.past.lock();
+        if today != past.day {
             // If more than one midnight has passed, the values in between are unknown.
-            history.day = today;
-            history.yesterday_morning = std::mem::replace(&mut history.this_morning, amounts);
+            past.day = today;
+            past.yesterday_morning = std::mem::replace(&mut past.this_morning, amounts);
         }
-        if history.samples.back().is_none_or(|(last, _)| now.since(*last) >= SAMPLE_INTERVAL) {
-            history.samples.push_back((now, amounts));
+        if past.samples.back().is_none_or(|(last, _)| now.since(*last) >= SAMPLE_INTERVAL) {
+            past.samples.push_back((now, amounts));
         }
         let longest = RATE_SPANS[RATE_SPANS.len() - 1];
-        while history.samples.len() > 1 && now.since(history.samples[1].0) >= longest {
-            history.samples.pop_front();
+        while past.samples.len() > 1 && now.since(past.samples[1].0) >= longest {
+            past.samples.pop_front();
         }
     }
 
     pub(super) fn today(&self) -> DailyMessageTotals {
-        let history = self.history.lock();
+        let past = self.past.lock();
         DailyMessageTotals {
-            yesterday_morning: history.yesterday_morning,
-            this_morning: history.this_morning,
+            yesterday_morning: past.yesterday_morning,
+            this_morning: past.this_morning,
             now: self.amounts(),
         }
     }
@@ -153,10 +153,10 @@ impl MessageTotalMeters {
     /// Uses the newest sample that is at least as old as the span, or else the oldest one.
     pub(super) fn rates(&self, now: UnixMillis, amount: impl Fn(&MessageTotalsSnapshot) -> u64) -> [f64; 3] {
         let current = amount(&self.amounts());
-        let history = self.history.lock();
+        let past = self.past.lock();
         RATE_SPANS.map(|span| {
-            let old_enough = history.samples.iter().rev().find(|(at, _)| now.since(*at) >= span);
-            let Some((since, then)) = old_enough.or(history.samples.front()) else { return 0.0 };
+            let old_enough = past.samples.iter().rev().find(|(at, _)| now.since(*at) >= span);
+            let Some((since, then)) = old_enough.or(past.samples.front()) else { return 0.0 };
             let seconds = now.since(*since).max(SAMPLE_INTERVAL).as_secs_f64();
             (current - amount(then)) as f64 / seconds
         })

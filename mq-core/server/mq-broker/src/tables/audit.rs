@@ -1,5 +1,5 @@
 //! The audit log of operators' actions: JSON lines in `checkback/audit.jsonl`, each synced to disk. A full file
-//! becomes `audit.1.jsonl`, and the oldest one is deleted. Knows nothing of the actions themselves.
+//! becomes `audit.1.jsonl`, and the oldest one is deleted.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};

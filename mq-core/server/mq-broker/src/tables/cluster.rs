@@ -32,7 +32,7 @@ pub(crate) struct ClusterFile {
     /// The name of the broker that wrote the file. After a rename it differs from the configured one.
     name: String,
     /// The drain state of each broker. This broker is missing until it is drained, so a lone broker writes nothing.
-    names: BTreeMap<String, BrokerRecord>,
+    brokers: BTreeMap<String, BrokerRecord>,
     placements: BTreeMap<String, Arc<KeyPlacement>>,
     catalog: Option<CatalogCursor>,
     progress: BTreeMap<String, Value>,
@@ -42,7 +42,7 @@ impl ClusterFile {
     /// Sets the broker name. If an operator has renamed the cluster's only broker, the placements are rewritten too,
     /// because they would otherwise assign keys to a broker that no longer exists.
     fn with_name(mut self, name: &str) -> Self {
-        if self.name != name && self.names.is_empty() {
+        if self.name != name && self.brokers.is_empty() {
             for (owner, _) in self.placements.values_mut().flat_map(|it| &mut Arc::make_mut(it).segments) {
                 name.clone_into(owner);
             }
@@ -52,18 +52,18 @@ impl ClusterFile {
 
     /// Stores a broker's drain state if it is newer than the known one. Returns true if the file has changed.
     fn merge(&mut self, record: BrokerRecord) -> bool {
-        let is_new = match self.names.get(&record.name) {
+        let is_new = match self.brokers.get(&record.name) {
             Some(known) => record.supersedes(known),
             None => record != BrokerRecord::active(&self.name),
         };
         if is_new {
-            self.names.insert(record.name.clone(), record);
+            self.brokers.insert(record.name.clone(), record);
         }
         is_new
     }
 
     fn own(&self) -> BrokerRecord {
-        self.names.get(&self.name).cloned().unwrap_or_else(|| BrokerRecord::active(&self.name))
+        self.brokers.get(&self.name).cloned().unwrap_or_else(|| BrokerRecord::active(&self.name))
     }
 }
 
@@ -149,7 +149,7 @@ impl ClusterTable {
     }
 
     fn predecessor_in(&self, view: &ClusterView) -> Option<String> {
-        let mut moved = view.names.values().filter(|record| record.state == BrokerState::Moved);
+        let mut moved = view.brokers.values().filter(|record| record.state == BrokerState::Moved);
         moved.find(|record| view.resolve(&record.name) == self.name).map(|record| record.name.clone())
     }
 
@@ -197,8 +197,8 @@ impl ClusterTable {
     /// Saves the records that are newer than the known ones.
     pub(crate) fn merge(&self, records: Vec<BrokerRecord>) -> Result<(), BrokerError> {
         self.change(|file| {
-            let added = records.iter().filter(|record| !file.names.contains_key(&record.name)).count();
-            if file.names.len() + added > MAX_CLUSTER_BROKERS {
+            let added = records.iter().filter(|record| !file.brokers.contains_key(&record.name)).count();
+            if file.brokers.len() + added > MAX_CLUSTER_BROKERS {
                 let reason =
                     format!("a cluster has at most {MAX_CLUSTER_BROKERS} brokers; use another brokerClusterName");
                 return Err(BrokerError::new(ErrorKind::FailedPrecondition, reason));
@@ -280,7 +280,7 @@ impl ClusterTable {
         let masters = self.masters.lock();
         let file = self.file.current();
         let mut view = ClusterView {
-            names: file.names.clone(),
+            brokers: file.brokers.clone(),
             masters: masters.addresses.clone(),
             catalog: if self.in_group { file.catalog } else { None },
         };

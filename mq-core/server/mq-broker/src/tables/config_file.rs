@@ -1,5 +1,5 @@
 //! One JSON file of `config/`. It is written atomically, and the former one stays beside it as `.bak`. Its last key is
-//! a checksum, which Apache ignores. Either file can be read. Knows nothing of the contents.
+//! a checksum, which Apache ignores. Either file can be read.
 //!
 //! ```text
 //! …,

@@ -1,7 +1,7 @@
 //! A table whose changes are on disk before they are visible.
 //!
 //! Changes that arrive during a write share the next one, and one of the waiting callers writes for all. Readers never
-//! wait for the disk. Knows nothing of the contents.
+//! wait for the disk.
 
 use std::cell::LazyCell;
 use std::sync::{Arc, OnceLock};

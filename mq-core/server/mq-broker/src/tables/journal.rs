@@ -1,5 +1,5 @@
 //! A journal for a table whose file is written as a whole. It has the changes since the last write, so that a killed
-//! process loses almost none. Knows nothing of the changes' meaning.
+//! process loses almost none.
 //!
 //! ```text
 //! 0 magic, 8 bytes      frames: 0 length u32    4 CRC-32 of what follows, u32    8 kind u8    9 …

@@ -1,5 +1,5 @@
 //! The files of a table whose changes must not be lost. A small table is written whole for each change. A large one
-//! appends its changes to `NAME.journal`, and a compaction moves them into the JSON file. Knows nothing of the contents.
+//! appends its changes to `NAME.journal`, and a compaction moves them into the JSON file.
 //!
 //! ```text
 //! a1b2c3d4 305419896       a stamp: the JSON file with this CRC-32 has all changes above this line

@@ -1,7 +1,7 @@
 //! The users of this broker with their access lists and quotas, in `config/auth/users.json`.
 //!
 //! The file has signing keys, so only its owner may read it. It has no `.bak`, because falling back to an older version
-//! would restore revoked rights. Knows nothing of who may change the table.
+//! would restore revoked rights. The service checks who may change the table.
 
 use std::fs::{self, Permissions};
 use std::io;

@@ -15,14 +15,14 @@ use crate::pop::call_ok;
 use crate::topics_and_groups::{create, delete};
 
 /// The brokers `a` and `b`, which know each other. Both have the lite topic parent `T` with four queues.
-struct TwoNames {
+struct TwoBrokers {
     a: TestBroker,
     b: TestBroker,
     name_server: TestNameServer,
     envs: [BrokerEnv; 2],
 }
 
-async fn two_names() -> TwoNames {
+async fn two_brokers() -> TwoBrokers {
     let (address, name_server) = name_server().await;
     let envs = [BrokerEnv::new(), BrokerEnv::new()];
     let a = Box::pin(registered(&envs[0], "a", &address)).await;
@@ -32,7 +32,7 @@ async fn two_names() -> TwoNames {
         let view = broker.node.watch_cluster();
         eventually("both masters are known", async || equal(view.borrow().masters.len(), 2)).await;
     }
-    TwoNames { a, b, name_server, envs }
+    TwoBrokers { a, b, name_server, envs }
 }
 
 pub(crate) fn placement_request(pin: bool) -> Command {
@@ -58,17 +58,17 @@ fn put_record(name: &str, version: u64, state: BrokerState, successor: &str) -> 
 }
 
 #[tokio::test]
-async fn added_name_adopts_the_placement() {
-    let names = Box::pin(two_names()).await;
-    assert_eq!(pin(&names.b).await, "a:4;b:4");
+async fn added_broker_adopts_the_placement() {
+    let cluster = Box::pin(two_brokers()).await;
+    assert_eq!(pin(&cluster.b).await, "a:4;b:4");
     let env = BrokerEnv::new();
-    let added = registered(&env, "c", &names.name_server.address.to_string()).await;
+    let added = registered(&env, "c", &cluster.name_server.address.to_string()).await;
     call_ok(&mut added.connect().await, create("T", 4, 6, "")).await;
     assert_eq!(pin(&added).await, "a:4;b:4");
 }
 
 #[tokio::test]
-async fn topic_is_not_pinned_while_a_name_is_away() {
+async fn topic_is_not_pinned_while_a_broker_is_away() {
     let env = BrokerEnv::new();
     let broker = env.start().await;
     let mut client = broker.connect().await;
@@ -82,8 +82,8 @@ async fn topic_is_not_pinned_while_a_name_is_away() {
 
 #[tokio::test]
 async fn lite_topic_stays_with_its_owner_when_that_stops() {
-    let names = Box::pin(two_names()).await;
-    pin(&names.b).await;
+    let cluster = Box::pin(two_brokers()).await;
+    pin(&cluster.b).await;
     let accepted_by = async |broker: &TestBroker| {
         let mut client = broker.connect().await;
         let mut accepted = Vec::new();
@@ -93,29 +93,29 @@ async fn lite_topic_stays_with_its_owner_when_that_stops() {
         }
         accepted
     };
-    let on_b = accepted_by(&names.b).await;
-    names.b.stop().await.unwrap();
-    let on_a = accepted_by(&names.a).await;
+    let on_b = accepted_by(&cluster.b).await;
+    cluster.b.stop().await.unwrap();
+    let on_a = accepted_by(&cluster.a).await;
     assert!(on_a.iter().zip(&on_b).all(|(a, b)| a != b), "{on_a:?} {on_b:?}");
 }
 
 #[tokio::test]
 async fn only_the_owner_takes_the_first_remoting_sends_of_a_lite_topic() {
-    let names = Box::pin(two_names()).await;
+    let cluster = Box::pin(two_brokers()).await;
     // The placement `a:4;b:4` has a key with the hash code 0 on `a`.
     let send = || SendBuilder::to("T").property(name::LITE_TOPIC, "f5a5a608").command();
-    assert_eq!(names.b.connect().await.call(send()).await.code, response::SERVICE_NOT_AVAILABLE);
+    assert_eq!(cluster.b.connect().await.call(send()).await.code, response::SERVICE_NOT_AVAILABLE);
     eventually("the topic is pinned", async || {
-        equal(names.a.connect().await.call(send()).await.code, response::SUCCESS)
+        equal(cluster.a.connect().await.call(send()).await.code, response::SUCCESS)
     })
     .await;
 }
 
 #[tokio::test]
 async fn pinned_topic_cannot_shrink_until_it_is_deleted() {
-    let names = Box::pin(two_names()).await;
-    pin(&names.a).await;
-    let mut client = names.b.connect().await;
+    let cluster = Box::pin(two_brokers()).await;
+    pin(&cluster.a).await;
+    let mut client = cluster.b.connect().await;
     assert_eq!(client.call(create("T", 3, 6, "")).await.code, response::ILLEGAL_OPERATION);
     for request in [delete("T"), create("T", 4, 6, ""), create("T", 3, 6, "")] {
         call_ok(&mut client, request).await;
@@ -123,14 +123,14 @@ async fn pinned_topic_cannot_shrink_until_it_is_deleted() {
 }
 
 #[tokio::test]
-async fn name_learns_that_it_was_removed_while_it_was_away() {
-    let names = Box::pin(two_names()).await;
-    names.b.stop().await.unwrap();
-    call_ok(&mut names.a.connect().await, put_record("b", 1, BrokerState::Removed, "a")).await;
-    names.envs[1].wait_unlocked().await;
-    let back = registered(&names.envs[1], "b", &names.name_server.address.to_string()).await;
+async fn broker_learns_that_it_was_removed_while_it_was_away() {
+    let cluster = Box::pin(two_brokers()).await;
+    cluster.b.stop().await.unwrap();
+    call_ok(&mut cluster.a.connect().await, put_record("b", 1, BrokerState::Removed, "a")).await;
+    cluster.envs[1].wait_unlocked().await;
+    let back = registered(&cluster.envs[1], "b", &cluster.name_server.address.to_string()).await;
     let view = back.node.watch_cluster();
-    eventually("the record arrives", async || equal(view.borrow().names["b"].state, BrokerState::Removed)).await;
+    eventually("the record arrives", async || equal(view.borrow().brokers["b"].state, BrokerState::Removed)).await;
 }
 
 #[tokio::test]

@@ -33,7 +33,7 @@ async fn a_new_group_starts_at_the_first_message_of_a_young_queue() {
     let mut client = broker.connect().await;
     client.send(SendBuilder::to("orders")).await;
     let cold = query(&mut client, "g", None).await;
-    assert_eq!(cold, Err(response::QUERY_NOT_FOUND), "what is out of memory is history");
+    assert_eq!(cold, Err(response::QUERY_NOT_FOUND), "messages that have left memory count as old");
     broker.stop().await.unwrap();
 }
 

@@ -358,25 +358,25 @@ async fn running_group_has_no_lag_in_a_topic_that_it_never_read() {
 }
 
 #[tokio::test]
-async fn two_names_cannot_drain_to_each_other() {
+async fn two_brokers_cannot_drain_to_each_other() {
     let (_name_server, mut a, mut b) = cluster().await;
     call_ok(&mut a.client, drain_to("b")).await;
     assert_ne!(b.client.call(drain_to("a")).await.code, response::SUCCESS);
 }
 
 #[tokio::test]
-async fn successor_replaces_a_drained_name_in_static_orders() {
+async fn successor_replaces_a_drained_broker_in_static_orders() {
     let route_refresh = Duration::from_secs(1);
     let (name_server, mut a, _b) = cluster_with(route_refresh).await;
     let began = Instant::now();
-    let mut names = Client::connect(name_server.address).await;
+    let mut namesrv = Client::connect(name_server.address).await;
     let put = PutKvConfig { namespace: ORDER_NAMESPACE.into(), key: "T".into(), value: "a:1;b:1".into() };
-    call_ok(&mut names, Command::request_with(request::PUT_KV_CONFIG, &put)).await;
+    call_ok(&mut namesrv, Command::request_with(request::PUT_KV_CONFIG, &put)).await;
     call_ok(&mut a.client, drain_to("b")).await;
     a.wait_for(DrainReport::is_drained).await;
     assert!(began.elapsed() >= 2 * route_refresh, "clients read the permissions, and later the list");
     let list = KvNamespace { namespace: ORDER_NAMESPACE.into() };
-    let reply = call_ok(&mut names, Command::request_with(request::GET_KVLIST_BY_NAMESPACE, &list)).await;
+    let reply = call_ok(&mut namesrv, Command::request_with(request::GET_KVLIST_BY_NAMESPACE, &list)).await;
     let orders: KvTable = body::from_json("table", &reply.body).unwrap();
     assert_eq!(orders.table["T"], "b:1;b:1");
 }
@@ -390,7 +390,7 @@ async fn sends_are_accepted_while_routes_may_be_stale() {
 }
 
 #[tokio::test]
-async fn moved_name_stores_a_oneway_send() {
+async fn moved_broker_stores_a_oneway_send() {
     let (_name_server, mut a, _b) = cluster().await;
     call_ok(&mut a.client, drain_to("b")).await;
     a.wait_for(DrainReport::is_drained).await;
@@ -400,7 +400,7 @@ async fn moved_name_stores_a_oneway_send() {
 }
 
 #[tokio::test]
-async fn removed_name_rejects_a_retry() {
+async fn removed_broker_rejects_a_retry() {
     let (_name_server, mut a, _b) = cluster().await;
     call_ok(&mut a.client, drain_to("b")).await;
     a.wait_for(DrainReport::is_drained).await;
@@ -482,7 +482,7 @@ async fn drain_continues_after_either_master_crashes_during_the_fence() {
 }
 
 #[tokio::test]
-async fn moved_name_rejects_sends_after_a_crash() {
+async fn moved_broker_rejects_sends_after_a_crash() {
     let (name_server, mut a, _b) = cluster().await;
     call_ok(&mut a.client, drain_to("b")).await;
     a.wait_for(DrainReport::is_drained).await;
@@ -613,11 +613,11 @@ async fn name_server_that_missed_a_drain_serves_no_stale_order() {
     let listener = eventually("the port is free", async || Listener::bind(addresses[0]).await).await;
 
     let returned = TestNameServer::start_on(listener, config()).unwrap();
-    let mut names = Client::connect(returned.address).await;
+    let mut namesrv = Client::connect(returned.address).await;
     let route = command(request::GET_ROUTEINFO_BY_TOPIC, &[("topic", "T")]);
-    eventually("the topic has a route", async || names.call(route.clone()).await.code == response::SUCCESS).await;
+    eventually("the topic has a route", async || namesrv.call(route.clone()).await.code == response::SUCCESS).await;
     let list = KvNamespace { namespace: ORDER_NAMESPACE.into() };
-    let reply = call_ok(&mut names, Command::request_with(request::GET_KVLIST_BY_NAMESPACE, &list)).await;
+    let reply = call_ok(&mut namesrv, Command::request_with(request::GET_KVLIST_BY_NAMESPACE, &list)).await;
     assert_eq!(body::from_json::<KvTable>("table", &reply.body).unwrap().table["T"], "b:1;b:1");
 }
 

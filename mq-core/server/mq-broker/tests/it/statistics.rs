@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mq_protocol::body::{
-    self, BrokerConsumeStats, BrokerStatsData, ConsumeStats, ConsumeTimeSpans, HistorySample, HistorySubject, KvTable,
-    QueueKey, TopicStats,
+    self, BrokerConsumeStats, BrokerStatsData, ConsumeStats, ConsumeTimeSpans, KvTable, QueueKey, TimeSeriesSample,
+    TimeSeriesSubject, TopicStats,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -41,10 +41,10 @@ async fn commit(client: &mut Client, group: &str, topic: &str, offset: i64) {
     assert_eq!(response.code, response::SUCCESS, "{:?}", response.remark);
 }
 
-async fn history(tool: &mut Client, subject: &HistorySubject) -> Vec<HistorySample> {
-    let response = tool.call(Command::request(request::GET_HISTORY).with_body(body::to_json(subject))).await;
+async fn time_series(tool: &mut Client, subject: &TimeSeriesSubject) -> Vec<TimeSeriesSample> {
+    let response = tool.call(Command::request(request::GET_TIME_SERIES).with_body(body::to_json(subject))).await;
     assert_eq!(response.code, response::SUCCESS, "{:?}", response.remark);
-    body::from_json("history", &response.body).unwrap()
+    body::from_json("time series", &response.body).unwrap()
 }
 
 /// The store's own thread counts a send, a moment after the response.
@@ -65,16 +65,17 @@ async fn with_three_orders(env: &BrokerEnv) -> (TestBroker, Client) {
 }
 
 #[tokio::test]
-async fn history_has_the_rates_and_the_lag_of_broker_topic_and_group() {
+async fn time_series_has_the_rates_and_the_lag_of_broker_topic_and_group() {
     let env = BrokerEnv::new();
     let (_broker, mut client) = with_three_orders(&env).await;
     assert_eq!(client.pull(PullBuilder::new("orders", 0, 1).by("g")).await.len(), 2);
     commit(&mut client, "g", "orders", 2).await;
     env.clock.advance(Duration::from_secs(30));
-    eventually("a sample is taken", async || !history(&mut client, &HistorySubject::broker()).await.is_empty()).await;
+    eventually("a sample is taken", async || !time_series(&mut client, &TimeSeriesSubject::broker()).await.is_empty())
+        .await;
 
-    for subject in [HistorySubject::broker(), HistorySubject::topic("orders"), HistorySubject::group("g")] {
-        let samples = history(&mut client, &subject).await;
+    for subject in [TimeSeriesSubject::broker(), TimeSeriesSubject::topic("orders"), TimeSeriesSubject::group("g")] {
+        let samples = time_series(&mut client, &subject).await;
         let messages = |rate: f64| (rate * 30.0).round() as u64;
         let counts: Vec<[u64; 3]> =
             samples.iter().map(|it| [messages(it.in_per_second), messages(it.out_per_second), it.lag]).collect();

@@ -19,7 +19,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::call::Call;
 use crate::delivery::{Delivery, ReceivedMessages};
-use crate::leases::Arrival;
+use crate::in_flight::Arrival;
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::{group_name, topic_name};
 use crate::transport::Peer;
@@ -78,12 +78,12 @@ pub(crate) fn responses(
 }
 
 async fn receive(call: &Call, request: &ReceiveRequest, peer: &Weak<Peer>) -> Result<Delivery, Rejection> {
-    let is_leased = request.invisible_time.is_none();
-    if is_leased {
+    let is_auto_renewed = request.invisible_time.is_none();
+    if is_auto_renewed {
         if let Some(attempt_id) = &request.attempt_id {
-            call.session.leases.note_attempt(call.service(), call.connection(), attempt_id);
+            call.session.in_flight.note_attempt(call.service(), call.connection(), attempt_id);
         }
-        call.session.leases.check_room()?;
+        call.session.in_flight.check_room()?;
     }
     let received = call.service().receive(call.connection(), request).await;
     let batch = match received {
@@ -91,10 +91,10 @@ async fn receive(call: &Call, request: &ReceiveRequest, peer: &Weak<Peer>) -> Re
         Err(error) if error.kind() == ErrorKind::GroupNotFound => Box::pin(join_and_retry(call, request)).await?,
         received => received?,
     };
-    if is_leased {
+    if is_auto_renewed {
         let reports_loss = request.attempt_id.is_some() && call.session.membership().repeats_attempt_ids();
         let arrival = if reports_loss { Arrival::Presumed(peer.clone()) } else { Arrival::InDoubt };
-        call.session.leases.grant(batch.messages(), request.attempt_id.as_ref(), arrival)?;
+        call.session.in_flight.grant(batch.messages(), request.attempt_id.as_ref(), arrival)?;
     }
     Delivery::new(call.clone(), batch).ok_or_else(no_message)
 }
@@ -106,8 +106,8 @@ async fn join_and_retry(call: &Call, request: &ReceiveRequest) -> Result<Receive
 
 /// A client's first receive may overtake its settings, which create its group.
 async fn join_group(call: &Call, request: &ReceiveRequest) {
-    let is_leased = request.invisible_time.is_none();
-    let client_type = if is_leased { ClientType::PushConsumer } else { ClientType::SimpleConsumer };
+    let is_auto_renewed = request.invisible_time.is_none();
+    let client_type = if is_auto_renewed { ClientType::PushConsumer } else { ClientType::SimpleConsumer };
     // If this fails, the receive reports that the group is missing.
     let _ = call.renew_membership(Some((&*request.group, client_type))).await;
 }

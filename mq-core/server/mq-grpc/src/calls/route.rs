@@ -65,7 +65,7 @@ impl ClientEndpoints {
     /// Returns the endpoints at which the client reaches this master's queues. A draining broker will be stopped, so
     /// the client gets the address that it has dialled instead.
     fn for_master(&self, master: &MasterQueues) -> v2::Endpoints {
-        let record = self.view.names.get(&master.queues.broker_name);
+        let record = self.view.brokers.get(&master.queues.broker_name);
         let is_active = record.is_none_or(|record| record.state == BrokerState::Active);
         // The route may be older than the view, and Java's client does not start if its route has a dead address.
         match (&master.address, self.view.masters.get(&master.queues.broker_name)) {

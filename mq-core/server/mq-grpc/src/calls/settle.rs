@@ -1,5 +1,5 @@
 //! The calls with which a consumer settles a received message: AckMessage, ChangeInvisibleDuration and
-//! ForwardMessageToDeadLetterQueue. Each ends the message's lease, if it has one.
+//! ForwardMessageToDeadLetterQueue. Each removes the message from the session's in-flight messages.
 //!
 //! Clients repeat these calls after every rejection but INVALID_RECEIPT_HANDLE, so what can never succeed gets that.
 
@@ -13,7 +13,7 @@ use mq_protocol::pop::ReceiptHandle;
 
 use super::receive::invisible_time;
 use crate::call::Call;
-use crate::leases::Lease;
+use crate::in_flight::InFlightMessage;
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::{group_name, topic_name};
 
@@ -22,7 +22,7 @@ pub(crate) async fn ack_message(
     request: v2::AckMessageRequest,
 ) -> Result<v2::AckMessageResponse, Rejection> {
     let mut source = MessageSource::new(request.group.as_ref(), request.topic.as_ref())?;
-    // The limit is checked here too, so that a rejected request ends no lease.
+    // The limit is checked here too, so that a rejected request removes no in-flight message.
     if !(1..=MAX_RECEIPTS).contains(&request.entries.len()) {
         return Err(Rejection::new(Code::BadRequest, format!("send from 1 to {MAX_RECEIPTS} entries in a request")));
     }
@@ -74,8 +74,8 @@ pub(crate) async fn forward_message_to_dead_letter_queue(
 struct MessageSource {
     group: ByteString,
     topic: ByteString,
-    /// The leases that the request has ended.
-    ended: Vec<Lease>,
+    /// The in-flight messages that the request has removed.
+    ended: Vec<InFlightMessage>,
 }
 
 impl MessageSource {
@@ -94,7 +94,7 @@ impl MessageSource {
         settled.map_err(|error| self.reject(call, error))
     }
 
-    /// Reads a client's handle, ends its lease, and returns the receipt that counts now.
+    /// Reads a client's handle, removes its in-flight message, and returns the receipt that counts now.
     fn receipt(&mut self, call: &Call, handle: &str) -> Result<PopReceipt, Rejection> {
         let handle = handle.parse::<ReceiptHandle>();
         let handle = handle.map_err(|error| Rejection::new(Code::InvalidReceiptHandle, error.to_string()))?;
@@ -103,15 +103,15 @@ impl MessageSource {
             return Err(Rejection::new(Code::InvalidReceiptHandle, message));
         }
         let receipt = PopReceipt::new(self.group.clone(), self.topic.clone(), handle);
-        Ok(call.session.leases.settle(receipt, &mut self.ended))
+        Ok(call.session.in_flight.settle(receipt, &mut self.ended))
     }
 
-    /// Converts the error, and restores the ended leases if the client may retry. The client knows only its original
-    /// receipt handles, and the leases map those to the renewed ones.
+    /// Converts the error, and restores the in-flight messages if the client may retry. The client knows only its original
+    /// receipt handles, and the in-flight table maps those to the renewed ones.
     fn reject(self, call: &Call, error: BrokerError) -> Rejection {
         let rejection = Rejection::from(error);
         if rejection.code != Code::InvalidReceiptHandle {
-            call.session.leases.restore(self.ended);
+            call.session.in_flight.restore(self.ended);
         }
         rejection
     }

@@ -1,5 +1,5 @@
 //! Lets a replica that does not lead serve gRPC clients: it forwards their calls to the master, so that any address of
-//! a group works. The rules are those of the broker's relay for remoting. No message is decoded here.
+//! a group works. The rules are those of the broker's forwarding for remoting. No message is decoded here.
 
 mod authentication;
 mod origin;

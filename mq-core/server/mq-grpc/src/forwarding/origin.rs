@@ -86,7 +86,7 @@ impl Origin {
 /// may be a replica behind a NAT.
 pub(crate) async fn accept_origin(server: Arc<ServerState>, request: Request<Body>, peer: Arc<Peer>) -> Response<Body> {
     let is_node = peer.admission.is_node;
-    if !is_node && server.node.relays_must_be_nodes() {
+    if !is_node && server.node.forwarders_must_be_nodes() {
         peer.admission.record_failure();
         return Status::permission_denied("only a peer with a node certificate may forward calls").into_http();
     }

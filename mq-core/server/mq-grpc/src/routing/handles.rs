@@ -80,15 +80,15 @@ pub(crate) async fn end_transaction(
     cluster: ClusterCall,
     request: v2::EndTransactionRequest,
 ) -> Result<v2::EndTransactionResponse, Rejection> {
-    let names = match TransactionId::parse(&request.transaction_id, &request.message_id) {
+    let brokers = match TransactionId::parse(&request.transaction_id, &request.message_id) {
         Some(TransactionId { location: Some(half), .. }) => {
             return Ok(cluster.call_owner(cluster.member_or_own(half.broker_name), &request).await?);
         }
-        Some(_) => cluster.names(),
+        Some(_) => cluster.brokers(),
         None => vec![cluster.own_name()],
     };
     let mut failure = None;
-    for name in names {
+    for name in brokers {
         match cluster.call(name, request.clone()).await {
             Ok(response) => return Ok(response),
             Err(RoutingError::Rejected(rejection)) if rejection.code != Code::InvalidTransactionId => {
@@ -113,8 +113,8 @@ fn receipt_owner<'c>(cluster: &'c ClusterCall, handle: &str) -> &'c str {
 fn timer_owner<'v>(view: &'v ClusterView, name: &'v str) -> &'v str {
     let mut owner = name;
     // The bound ends a cycle, which only wrong records can form.
-    for _ in 0..view.names.len() {
-        match view.names.get(owner) {
+    for _ in 0..view.brokers.len() {
+        match view.brokers.get(owner) {
             Some(BrokerRecord { state: BrokerState::Removed, successor: Some(successor), .. }) => owner = successor,
             _ => break,
         }
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recall_follows_only_the_successors_of_removed_names() {
+    fn recall_follows_only_the_successors_of_removed_brokers() {
         let mut view = ClusterView::default();
         for (name, state, successor) in
             [("a", BrokerState::Removed, "b"), ("b", BrokerState::Removed, "c"), ("c", BrokerState::Moved, "d")]

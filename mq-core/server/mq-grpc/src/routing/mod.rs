@@ -131,7 +131,7 @@ impl ClusterCall {
 
     /// Returns `name` if it is a member of the cluster. Otherwise this broker gets the call, and says what is wrong.
     fn member_or_own(&self, name: &str) -> &str {
-        match self.view.names.get(name) {
+        match self.view.brokers.get(name) {
             Some(record) if record.state != BrokerState::Removed => &record.name,
             _ => self.own_name(),
         }
@@ -143,17 +143,17 @@ impl ClusterCall {
     }
 
     /// Returns this broker's name, followed by the other members.
-    fn names(&self) -> Vec<&str> {
-        let mut names = vec![self.own_name()];
-        names.extend(self.view.members().map(|record| record.name.as_str()).filter(|name| *name != self.own_name()));
-        names
+    fn brokers(&self) -> Vec<&str> {
+        let mut brokers = vec![self.own_name()];
+        brokers.extend(self.view.members().map(|record| record.name.as_str()).filter(|name| *name != self.own_name()));
+        brokers
     }
 
     /// Returns this broker's name, followed by the other members that are expected to respond.
     fn reachable_brokers(&self) -> Vec<&str> {
-        let mut names = self.names();
-        names.retain(|name| self.is_reachable(name));
-        names
+        let mut brokers = self.brokers();
+        brokers.retain(|name| self.is_reachable(name));
+        brokers
     }
 
     fn request<Q>(&self, message: Q) -> Request<Q> {

@@ -34,7 +34,7 @@ pub(crate) fn receive_message(
     assigned: &str,
 ) -> impl Future<Output = Result<ReceivedMessages, Rejection>> + Send + use<> {
     // A waiting receive keeps only a known name, because the client's text may be of any length.
-    let name = if cluster.view.names.contains_key(assigned) { assigned } else { cluster.own_name() }.to_owned();
+    let name = if cluster.view.brokers.contains_key(assigned) { assigned } else { cluster.own_name() }.to_owned();
     async move {
         let receiving = async {
             if request.invisible_time.is_none() {
@@ -67,13 +67,13 @@ async fn receive_assigned(
 /// messages of a concurrent one would become invisible without being delivered.
 async fn receive_from_any(cluster: &ClusterCall, request: ReceiveRequest) -> Result<ReceivedMessages, Rejection> {
     let until = Instant::now() + request.wait;
-    let names = cluster.reachable_brokers();
+    let brokers = cluster.reachable_brokers();
     // Try a random broker first. The local one always responds fastest, so its backlog would starve the others.
-    if let Ok(messages) = pop_now(cluster, names[fastrand::usize(..names.len())], &request).await {
+    if let Ok(messages) = pop_now(cluster, brokers[fastrand::usize(..brokers.len())], &request).await {
         return Ok(messages);
     }
     let mut waiting = FuturesUnordered::new();
-    for name in names {
+    for name in brokers {
         waiting.push(await_message(cluster, name, &request, Duration::ZERO, until));
     }
     let mut rejections = Vec::new();

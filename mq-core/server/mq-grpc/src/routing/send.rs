@@ -47,7 +47,7 @@ pub(crate) async fn send_message(
     let mut entries = vec![v2::SendResultEntry::default(); request.messages.len()];
     let mut parts: BTreeMap<Option<String>, BatchPart> = BTreeMap::new();
     for (index, message) in request.messages.into_iter().enumerate() {
-        let owner = pinned_name(&message, placement.as_deref()).map(|name| cluster.view.resolve(name).to_owned());
+        let owner = pinned_broker(&message, placement.as_deref()).map(|name| cluster.view.resolve(name).to_owned());
         let part = parts.entry(owner).or_default();
         part.indexes.push(index);
         part.request.messages.push(message);
@@ -65,7 +65,7 @@ pub(crate) async fn send_message(
 }
 
 /// Returns the broker to which a message's group or lite topic is pinned.
-fn pinned_name<'m>(message: &'m v2::Message, placement: Option<&'m KeyPlacement>) -> Option<&'m str> {
+fn pinned_broker<'m>(message: &'m v2::Message, placement: Option<&'m KeyPlacement>) -> Option<&'m str> {
     Some(placement?.queue_of(placement_key(message.system_properties.as_ref()?)?).0)
 }
 
@@ -114,9 +114,9 @@ async fn send_unordered(
 fn candidates<'c>(cluster: &'c ClusterCall, request: &v2::SendMessageRequest) -> Vec<&'c str> {
     let mut properties = request.messages.iter().filter_map(|message| message.system_properties.as_ref());
     let half = properties.find(|system| system.message_type() == MessageType::Transaction);
-    let mut names = cluster.names();
-    names.sort_by_cached_key(|&name| {
-        let state = cluster.view.names.get(name).map_or(BrokerState::Active, |record| record.state);
+    let mut brokers = cluster.brokers();
+    brokers.sort_by_cached_key(|&name| {
+        let state = cluster.view.brokers.get(name).map_or(BrokerState::Active, |record| record.state);
         let rank = match half {
             Some(half) => {
                 u128::from_be_bytes(Md5::new().chain_update(name).chain_update(&half.message_id).finalize().into())
@@ -126,7 +126,7 @@ fn candidates<'c>(cluster: &'c ClusterCall, request: &v2::SendMessageRequest) ->
         };
         (!cluster.is_reachable(name), state, rank)
     });
-    names
+    brokers
 }
 
 fn is_moving(rejection: &Rejection) -> bool {

@@ -22,7 +22,7 @@ pub(crate) use self::membership::{ClientLibrary, Membership};
 pub(crate) use self::settings::ClientSettings;
 pub(crate) use self::table::SessionTable;
 use crate::call::Caller;
-use crate::leases::Leases;
+use crate::in_flight::InFlightMessages;
 use crate::transport::Peer;
 
 /// A client that has no connection expires after this silence. Clients send a heartbeat every 10 or 30 s.
@@ -44,7 +44,7 @@ pub(crate) struct SessionKey {
 pub(crate) struct Session {
     key: SessionKey,
     connection: Connection,
-    pub(crate) leases: Leases,
+    pub(crate) in_flight: InFlightMessages,
     last_call: Mutex<LastCall>,
     membership: Mutex<Membership>,
     /// The topics whose routes the client has got.
@@ -82,7 +82,7 @@ impl Session {
         Self {
             key: caller.key.clone(),
             connection,
-            leases: Leases::default(),
+            in_flight: InFlightMessages::default(),
             last_call: Mutex::new(LastCall { at: now, peer: Arc::downgrade(&caller.peer) }),
             membership: Mutex::new(Membership::new(caller.library)),
             routed_topics: Mutex::default(),
@@ -166,6 +166,6 @@ impl StreamRegistration {
 impl Drop for StreamRegistration {
     fn drop(&mut self) {
         self.session.change_streams(|open| open.retain(|id| *id != self.id));
-        self.session.leases.note_stream_end();
+        self.session.in_flight.note_stream_end();
     }
 }

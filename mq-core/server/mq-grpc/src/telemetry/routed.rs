@@ -119,7 +119,7 @@ impl RoutedClient {
     async fn run(self, name: String, address: String, mut replies: mpsc::Receiver<BoxedCommand>) {
         loop {
             let mut pause = REOPEN_INTERVAL;
-            if let Err(status) = self.relay(&name, &address, &mut replies).await {
+            if let Err(status) = self.run_stream(&name, &address, &mut replies).await {
                 debug!(broker = %name, reason = status.message(), "a routed telemetry stream has failed");
                 if FINAL_CODES.contains(&status.code()) {
                     pause = REJECTED_INTERVAL;
@@ -129,7 +129,12 @@ impl RoutedClient {
         }
     }
 
-    async fn relay(&self, name: &str, address: &str, replies: &mut mpsc::Receiver<BoxedCommand>) -> Result<(), Status> {
+    async fn run_stream(
+        &self,
+        name: &str,
+        address: &str,
+        replies: &mut mpsc::Receiver<BoxedCommand>,
+    ) -> Result<(), Status> {
         let Some(channel) = connect_to_broker(&self.server, &self.peer, name, address).await else { return Ok(()) };
         let signature = self.peer.users.latest(&self.signature);
         let mut master = Box::pin(MasterStream::open(channel, &self.id, signature, true)).await?;

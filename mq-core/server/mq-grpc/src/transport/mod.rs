@@ -1,5 +1,5 @@
-//! Serves one HTTP/2 connection, with or without TLS, within the limits of a client. It knows gRPC's framing, and no
-//! call.
+//! Serves one HTTP/2 connection, with or without TLS, within the limits of a client. It handles gRPC's framing,
+//! and leaves the calls to other modules.
 
 mod admission;
 mod executor;

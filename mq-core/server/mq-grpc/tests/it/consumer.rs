@@ -104,7 +104,7 @@ pub(crate) fn summary(messages: &[ReceivedMessage]) -> String {
 
 impl Consumer {
     /// Makes this a push consumer, which leaves the invisible time to the broker.
-    pub(crate) fn with_leases(mut self) -> Self {
+    pub(crate) fn with_auto_renew(mut self) -> Self {
         self.request.auto_renew = true;
         self.request.invisible_duration = None;
         self

@@ -9,7 +9,7 @@ use mq_broker::{
     Connection, LiteSubscriptionChange, LiteSubscriptionRequest, ReceiveRequest, ReceivedMessage, Service, Settlement,
     VisibilityChange,
 };
-use mq_protocol::body::{ConsumeStats, HistorySubject};
+use mq_protocol::body::{ConsumeStats, TimeSeriesSubject};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{
@@ -108,7 +108,7 @@ async fn check(kind: GroupKind, command: OperatorCommand, expected: &str) {
     if command == OperatorCommand::Nothing {
         clock.advance(INVISIBLE / 2);
         eventually(format!("{case}: the chart has the lag"), async || {
-            equal(admin.history(&HistorySubject::group(GROUP)).await.unwrap().pop().map(|it| it.lag), Some(3))
+            equal(admin.time_series(&TimeSeriesSubject::group(GROUP)).await.unwrap().pop().map(|it| it.lag), Some(3))
         })
         .await;
     }

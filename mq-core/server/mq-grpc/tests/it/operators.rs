@@ -22,7 +22,8 @@ fn push_settings() -> v2::Settings {
 
 /// Returns a push consumer that is a member of its group, with its telemetry stream.
 async fn start_consumer(cluster: &Cluster, is_orderly: bool) -> (Consumer, Telemetry) {
-    let mut consumer = cluster.set_up_consumer(|group| group.consume_message_orderly = is_orderly).await.with_leases();
+    let mut consumer =
+        cluster.set_up_consumer(|group| group.consume_message_orderly = is_orderly).await.with_auto_renew();
     let stream = consumer.client.start(push_settings()).await;
     consumer.assert_nothing_to_receive().await;
     (consumer, stream)

@@ -202,7 +202,7 @@ async fn stream_that_breaks_off_returns_its_messages_without_an_attempt() {
     for is_orderly in [false, true] {
         let cluster = Cluster::start().await;
         let consumer = cluster.set_up_consumer(|group| group.consume_message_orderly = is_orderly).await;
-        let mut consumer = consumer.with_leases();
+        let mut consumer = consumer.with_auto_renew();
         for _ in 0..32 {
             cluster.produce_with(body.clone(), COMPRESSED, &[]).await;
         }

@@ -82,7 +82,7 @@ pub(crate) async fn send_half(client: &mut Client) -> String {
 }
 
 #[tokio::test]
-async fn message_group_has_one_queue_whichever_name_is_called() {
+async fn message_group_has_one_queue_whichever_broker_is_called() {
     let (a, b) = start("FIFO").await;
     for (name, ids) in [(&a, ["b1", "a1"]), (&b, ["b2", "a2"])] {
         let sent = send(&mut name.client("p").await, vec![keyed(ids[0], KEY_OF_B), keyed(ids[1], KEY_OF_A)]).await;
@@ -102,7 +102,7 @@ async fn client_that_marks_its_call_as_routed_cannot_misplace_a_key() {
 }
 
 #[tokio::test]
-async fn dead_name_fails_only_the_sends_of_its_keys() {
+async fn dead_broker_fails_only_the_sends_of_its_keys() {
     let (a, b) = start("MIXED").await;
     let mut client = a.client("p").await;
     send_one(&mut client, keyed("created", KEY_OF_B)).await;
@@ -135,7 +135,7 @@ async fn ordered_send_waits_for_the_next_master_of_its_owner() {
 }
 
 #[tokio::test]
-async fn one_acknowledgement_settles_the_messages_of_both_names() {
+async fn one_acknowledgement_settles_the_messages_of_both_brokers() {
     let (a, b) = start("MIXED").await;
     a.produce(&["a"]).await;
     b.produce(&["b"]).await;
@@ -148,7 +148,7 @@ async fn one_acknowledgement_settles_the_messages_of_both_names() {
 }
 
 #[tokio::test]
-async fn simple_consumer_gets_a_message_of_either_name_in_one_receive() {
+async fn simple_consumer_gets_a_message_of_either_broker_in_one_receive() {
     let (a, b) = start("MIXED").await;
     let mut consumer = a.consumer("c", GROUP, TOPIC).await;
     consumer.assert_nothing_to_receive().await;
@@ -185,11 +185,11 @@ async fn receive_that_asks_for_order_repeats_a_suspended_message_before_its_succ
 }
 
 #[tokio::test]
-async fn push_consumer_receives_from_the_name_of_its_assignment() {
+async fn push_consumer_receives_from_the_broker_of_its_assignment() {
     let (a, b) = start("MIXED").await;
     a.produce(&["a"]).await;
     b.produce(&["b"]).await;
-    let mut consumer = a.consumer("c", GROUP, TOPIC).await.with_leases();
+    let mut consumer = a.consumer("c", GROUP, TOPIC).await.with_auto_renew();
     for (name, expected) in [("broker-b", "b#1"), ("broker-a", "a#1")] {
         let broker = v2::Broker { name: name.into(), ..v2::Broker::default() };
         consumer.request.message_queue.as_mut().unwrap().broker = Some(broker);
@@ -198,7 +198,7 @@ async fn push_consumer_receives_from_the_name_of_its_assignment() {
 }
 
 #[tokio::test]
-async fn lite_subscription_reaches_the_name_that_owns_the_lite_topic() {
+async fn lite_subscription_reaches_the_broker_that_owns_the_lite_topic() {
     let (a, b) = start("LITE").await;
     let mut consumer = a.consumer("c", GROUP, TOPIC).await;
     let request = v2::SyncLiteSubscriptionRequest {
@@ -218,7 +218,7 @@ async fn lite_subscription_reaches_the_name_that_owns_the_lite_topic() {
 }
 
 #[tokio::test]
-async fn recall_reaches_the_name_of_its_handle() {
+async fn recall_reaches_the_broker_of_its_handle() {
     let (a, b) = start("MIXED").await;
     let due = from_unix_millis(SystemClock.now().plus(HOUR).0);
     let delayed = message(TOPIC, "A", |system| system.delivery_timestamp = Some(due));
@@ -228,7 +228,7 @@ async fn recall_reaches_the_name_of_its_handle() {
 }
 
 #[tokio::test]
-async fn half_message_that_is_repeated_at_another_name_is_published_once() {
+async fn half_message_that_is_repeated_at_another_broker_is_published_once() {
     let (a, b) = start("MIXED").await;
     let mut client = a.client("p").await;
     let ids = [send_half(&mut client).await, send_half(&mut b.client("p").await).await, "D".to_owned()];
@@ -249,7 +249,7 @@ async fn half_message_that_is_repeated_at_another_name_is_published_once() {
 }
 
 #[tokio::test]
-async fn check_of_another_name_arrives_on_the_only_stream() {
+async fn check_of_another_broker_arrives_on_the_only_stream() {
     let (a, _b) = start("MIXED").await;
     let mut client = a.client("p").await;
     let mut stream = client.start(producer_settings(&[TOPIC])).await;
@@ -278,7 +278,7 @@ async fn unregister(broker: &Cluster) {
 }
 
 /// Returns the broker names in a topic's route.
-async fn routed_names(broker: &Cluster, topic: &str) -> Vec<String> {
+async fn routed_brokers(broker: &Cluster, topic: &str) -> Vec<String> {
     let queues = route(&mut broker.client("c").await, topic).await.message_queues;
     let mut names: Vec<String> = queues.into_iter().map(|queue| queue.broker.unwrap().name).collect();
     names.dedup();
@@ -286,38 +286,38 @@ async fn routed_names(broker: &Cluster, topic: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn name_that_the_name_server_has_lost_is_still_routed() {
+async fn broker_that_the_name_server_has_lost_is_still_routed() {
     let (a, b) = start("MIXED").await;
     unregister(&b).await;
     // The first keyed send reads the masters from the name server.
     send_one(&mut a.client("p").await, keyed("A", KEY_OF_B)).await;
-    assert_eq!(routed_names(&a, TOPIC).await, ["broker-a", "broker-b"]);
+    assert_eq!(routed_brokers(&a, TOPIC).await, ["broker-a", "broker-b"]);
 }
 
 #[tokio::test]
-async fn topic_that_the_name_server_lacks_is_not_created_at_a_second_name() {
+async fn topic_that_the_name_server_lacks_is_not_created_at_a_second_broker() {
     let (a, b) = start("MIXED").await;
-    assert_eq!(routed_names(&b, "new").await, ["broker-b"]);
+    assert_eq!(routed_brokers(&b, "new").await, ["broker-b"]);
     unregister(&b).await;
-    assert_eq!(routed_names(&a, "new").await, ["broker-b"]);
+    assert_eq!(routed_brokers(&a, "new").await, ["broker-b"]);
 }
 
 #[tokio::test]
-async fn send_goes_to_the_only_name_that_has_its_topic() {
+async fn send_goes_to_the_only_broker_that_has_its_topic() {
     let (a, b) = start("MIXED").await;
     for (topic, key) in [("plain", None), ("keyed", Some(KEY_OF_A.to_owned()))] {
-        routed_names(&b, topic).await;
+        routed_brokers(&b, topic).await;
         send_one(&mut a.client("p").await, message(topic, "A", |system| system.message_group = key)).await;
-        assert_eq!(routed_names(&a, topic).await, ["broker-b"]);
+        assert_eq!(routed_brokers(&a, topic).await, ["broker-b"]);
     }
 }
 
 #[tokio::test]
-async fn refresh_of_a_route_at_another_name_does_not_undo_a_deletion() {
+async fn refresh_of_a_route_at_another_broker_does_not_undo_a_deletion() {
     let (a, b) = start("MIXED").await;
-    routed_names(&a, TOPIC).await;
+    routed_brokers(&a, TOPIC).await;
     a.admin().delete_topic(TOPIC).await.unwrap();
-    routed_names(&b, TOPIC).await;
+    routed_brokers(&b, TOPIC).await;
     assert_eq!(b.consumer("c", GROUP, TOPIC).await.try_receive().await.unwrap_err(), Code::TopicNotFound);
 }
 
@@ -335,15 +335,15 @@ async fn drain_report_lists_the_connected_grpc_clients() {
 }
 
 #[tokio::test]
-async fn client_of_a_drained_name_creates_its_topic_at_an_active_one() {
+async fn client_of_a_drained_broker_creates_its_topic_at_an_active_one() {
     let (a, b) = start("MIXED").await;
     let successor = Some("broker-b".into());
     let moved = BrokerRecord { name: "broker-a".into(), version: 2, state: BrokerState::Moved, successor };
     call_ok(&a.address, RemotingCommand::request(request::PUT_NAME_RECORD).with_body(to_json(&moved))).await;
     for (topic, key) in [("plain", None), ("keyed", Some(KEY_OF_A.to_owned()))] {
-        routed_names(&a, topic).await;
+        routed_brokers(&a, topic).await;
         send_one(&mut a.client("p").await, message(topic, "A", |system| system.message_group = key)).await;
-        assert_eq!(routed_names(&b, topic).await, ["broker-b"]);
+        assert_eq!(routed_brokers(&b, topic).await, ["broker-b"]);
     }
 }
 

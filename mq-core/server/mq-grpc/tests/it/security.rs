@@ -257,7 +257,7 @@ async fn dead_letter_beyond_the_quota_stays_in_flight() {
     };
     set_quota(1).await;
     let channel = certificate.channel(&cluster.address).await;
-    let mut packer = cluster.set_up_consumer(|_| {}).await.with_leases();
+    let mut packer = cluster.set_up_consumer(|_| {}).await.with_auto_renew();
     packer.client = client(&channel, "packer", "c");
     let mut handles = Vec::new();
     for id in ["A", "B", "C"] {
@@ -272,7 +272,7 @@ async fn dead_letter_beyond_the_quota_stays_in_flight() {
     assert_eq!(packer.forward(&handles[1]).await, Code::Ok);
     let dead_letters = format!("%DLQ%{GROUP}");
     eventually("it is a dead letter", async || visible(&cluster, &dead_letters, "B").await.len() == 1).await;
-    // C still has its lease, so it returns when its client stops. No message returns in the millisecond of its pop.
+    // C is still in flight, so it returns when its client stops. No message returns in the millisecond of its pop.
     clock.advance(Duration::from_secs(1));
     packer.client.notify_client_termination(v2::NotifyClientTerminationRequest::default()).await.unwrap();
     packer.client = client(&channel, "packer", "other");

@@ -1,4 +1,4 @@
-//! Tests of what follows a receive: acknowledgements, changed times, dead letters, and the leases of push consumers.
+//! Tests of what follows a receive: acknowledgements, changed times, dead letters, and the in-flight messages of push consumers.
 
 use std::time::Duration;
 
@@ -235,9 +235,9 @@ async fn remoting_pop_consumer_gets_the_retry_of_a_grpc_consumer() {
 }
 
 #[tokio::test]
-async fn first_handle_of_a_lease_counts_after_a_restart() {
+async fn first_handle_of_a_message_counts_after_a_restart() {
     let mut cluster = Cluster::start().await;
-    let mut consumer = cluster.set_up_consumer(|_| {}).await.with_leases();
+    let mut consumer = cluster.set_up_consumer(|_| {}).await.with_auto_renew();
     cluster.produce(&["a"]).await;
     let received = consumer.receive().await.remove(0);
     assert_eq!(received.system.invisible_duration.unwrap().seconds, 15 * 60);
@@ -264,7 +264,7 @@ async fn first_handle_counts_after_a_renewal(is_orderly: bool) {
         group.consume_timeout_minute = 1;
         group.consume_message_orderly = is_orderly;
     });
-    let mut consumer = consumer.await.with_leases();
+    let mut consumer = consumer.await.with_auto_renew();
     let _stream = start_as(&mut consumer, v2::Language::Java).await;
     cluster.produce(&["a"]).await;
     let handle = consumer.receive().await.remove(0).handle;
@@ -279,7 +279,7 @@ async fn first_handle_counts_after_a_renewal(is_orderly: bool) {
 }
 
 #[tokio::test]
-async fn first_handle_of_a_lease_counts_after_a_renewal() {
+async fn first_handle_of_a_message_counts_after_a_renewal() {
     // Each waits for the next round of renewals, so they run together.
     tokio::join!(
         Box::pin(first_handle_counts_after_a_renewal(false)),
@@ -288,15 +288,15 @@ async fn first_handle_of_a_lease_counts_after_a_renewal() {
 }
 
 #[tokio::test]
-async fn lease_is_not_renewed_if_its_response_may_be_lost_with_its_connection() {
+async fn invisible_time_is_not_renewed_if_its_response_may_be_lost_with_its_connection() {
     let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
-    let mut consumer = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_leases();
+    let mut consumer = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_auto_renew();
     cluster.produce(&["a", "b"]).await;
     consumer.request.batch_size = 1;
     let _stream = start_as(&mut consumer, v2::Language::Java).await;
     assert_eq!(summary(&consumer.receive().await), "a#1");
     consumer.request.attempt_id = Some("second".into());
-    let mut second_connection = cluster.consumer("c", GROUP, TOPIC).await.with_leases();
+    let mut second_connection = cluster.consumer("c", GROUP, TOPIC).await.with_auto_renew();
     second_connection.request.attempt_id = Some("third".into());
     assert_eq!(summary(&second_connection.receive().await), "b#1");
     drop(second_connection);
@@ -310,7 +310,7 @@ async fn lease_is_not_renewed_if_its_response_may_be_lost_with_its_connection() 
 }
 
 #[tokio::test]
-async fn lease_of_a_discarded_response_is_not_renewed() {
+async fn invisible_time_of_a_discarded_response_is_not_renewed() {
     // Each row has the client, whether its group is orderly, whether its telemetry stream ends, and its next attempt id.
     let cases = [
         (v2::Language::Golang, true, false, "second"),
@@ -321,13 +321,13 @@ async fn lease_of_a_discarded_response_is_not_renewed() {
     let checks = cases.map(|(language, is_orderly, ends_stream, next_id)| {
         Box::pin(async move {
             let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
-            let mut holder = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_leases();
+            let mut holder = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_auto_renew();
             let created = cluster.create_group("discarding", |group| {
                 group.consume_timeout_minute = 1;
                 group.consume_message_orderly = is_orderly;
             });
             created.await;
-            let mut consumer = cluster.consumer("c", "discarding", TOPIC).await.with_leases();
+            let mut consumer = cluster.consumer("c", "discarding", TOPIC).await.with_auto_renew();
             let stream = start_as(&mut consumer, language).await;
             cluster.produce(&["a", "b"]).await;
             consumer.request.batch_size = 1;
@@ -339,7 +339,7 @@ async fn lease_of_a_discarded_response_is_not_renewed() {
             for other in consumer.try_receive().await.unwrap_or_default() {
                 assert_eq!(consumer.ack(&other.handle).await, Code::Ok);
             }
-            // This acknowledgement shows that the holder has `a`. Its renewal shows that the session's leases were checked.
+            // This acknowledgement shows that the holder has `a`. Its renewal shows that the session was checked.
             let held = holder.receive().await;
             assert_eq!(holder.ack(&held[1].handle).await, Code::Ok);
             clock.advance(Duration::from_secs(40));
@@ -353,16 +353,16 @@ async fn lease_of_a_discarded_response_is_not_renewed() {
 }
 
 #[tokio::test]
-async fn lease_is_renewed_when_a_telemetry_stream_ends_minutes_after_its_receive() {
+async fn invisible_time_is_renewed_when_a_telemetry_stream_ends_minutes_after_its_receive() {
     let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
-    // The renewals of this consumer show when the session's leases were checked.
-    let mut witness = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_leases();
+    // The renewals of this consumer show when the session's in-flight messages were checked.
+    let mut witness = cluster.set_up_consumer(|group| group.consume_timeout_minute = 1).await.with_auto_renew();
     let created = cluster.create_group("slow", |group| {
         group.consume_timeout_minute = 3;
         group.consume_message_orderly = true;
     });
     created.await;
-    let mut slow = cluster.consumer("c", "slow", TOPIC).await.with_leases();
+    let mut slow = cluster.consumer("c", "slow", TOPIC).await.with_auto_renew();
     let mut stream = Some(start_as(&mut slow, v2::Language::Java).await);
     cluster.produce(&["a", "b"]).await;
     let held = witness.receive().await;
@@ -389,7 +389,7 @@ async fn second_attempt_is_renewed_without_a_sign_of_its_arrival() {
         group.consume_timeout_minute = 1;
         group.consume_message_orderly = true;
     });
-    let mut consumer = consumer.await.with_leases();
+    let mut consumer = consumer.await.with_auto_renew();
     cluster.produce(&["a"]).await;
     consumer.receive().await;
     clock.advance(Duration::from_secs(65));
@@ -402,22 +402,22 @@ async fn second_attempt_is_renewed_without_a_sign_of_its_arrival() {
 #[tokio::test]
 async fn repeated_attempt_frees_an_orderly_queue_that_it_does_not_read() {
     let (cluster, _clock) = Cluster::start_with_manual_clock(|_| {}).await;
-    let mut consumer = cluster.set_up_consumer(|group| group.consume_message_orderly = true).await.with_leases();
+    let mut consumer = cluster.set_up_consumer(|group| group.consume_message_orderly = true).await.with_auto_renew();
     cluster.produce(&["a"]).await;
     consumer.request.attempt_id = Some("first".into());
     consumer.receive().await;
     // A receive begins at a random queue, and may be full before it gets to the last one's. Another topic makes that certain.
     cluster.create_topic("other", 1, "MIXED").await;
-    let mut repeated = cluster.consumer("c", GROUP, "other").await.with_leases();
+    let mut repeated = cluster.consumer("c", GROUP, "other").await.with_auto_renew();
     repeated.request.attempt_id = consumer.request.attempt_id.replace("second".into());
     repeated.assert_nothing_to_receive().await;
     assert_eq!(summary(&consumer.receive().await), "a#1");
 }
 
 #[tokio::test]
-async fn client_that_terminates_returns_its_open_leases_without_an_attempt() {
+async fn client_that_terminates_returns_its_in_flight_messages_without_an_attempt() {
     let cluster = Cluster::start().await;
-    let mut consumer = cluster.set_up_consumer(|_| {}).await.with_leases();
+    let mut consumer = cluster.set_up_consumer(|_| {}).await.with_auto_renew();
     cluster.produce(&["a", "b"]).await;
     let received = consumer.receive().await;
     assert_eq!(consumer.ack(&received[0].handle).await, Code::Ok);
@@ -426,9 +426,9 @@ async fn client_that_terminates_returns_its_open_leases_without_an_attempt() {
 }
 
 #[tokio::test]
-async fn client_that_falls_silent_loses_its_leases_with_an_attempt() {
+async fn client_that_falls_silent_loses_its_in_flight_messages_with_an_attempt() {
     let (cluster, clock) = Cluster::start_with_manual_clock(|_| {}).await;
-    let mut consumer = cluster.set_up_consumer(|_| {}).await.with_leases();
+    let mut consumer = cluster.set_up_consumer(|_| {}).await.with_auto_renew();
     cluster.produce(&["a"]).await;
     consumer.receive().await;
     clock.advance(Duration::from_secs(121));

@@ -12,9 +12,9 @@ const MAX_EPOCHS: usize = 4096;
 /// if it starts below the end of the log. Epoch 0 is what a single broker wrote before its group began.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct EpochHistory(Vec<EpochStart>);
+pub struct EpochTable(Vec<EpochStart>);
 
-impl EpochHistory {
+impl EpochTable {
     /// Begins an epoch at the end of the log.
     pub fn open(&mut self, opened: EpochStart) {
         self.0.retain(|known| known.start < opened.start);
@@ -48,7 +48,7 @@ impl EpochHistory {
 /// Returns the offset below which two logs are equal: the smaller end of the newest epoch that both have. Each log
 /// comes with its end.
 #[must_use]
-pub fn common_point(master: (&EpochHistory, LogOffset), slave: (&EpochHistory, LogOffset)) -> LogOffset {
+pub fn common_point(master: (&EpochTable, LogOffset), slave: (&EpochTable, LogOffset)) -> LogOffset {
     let end_at_master = |epoch| master.0.within(master.1).find(|(known, _)| *known == epoch).map(|(_, end)| end);
     slave.0.within(slave.1).find_map(|(epoch, end)| Some(end.min(end_at_master(epoch)?))).unwrap_or_default()
 }
@@ -58,8 +58,8 @@ mod tests {
     use super::*;
 
     /// Each letter is a byte, and names its epoch. A capital letter is the epoch of the same number in another group.
-    fn log(text: &str) -> (EpochHistory, LogOffset) {
-        let mut epochs = EpochHistory::default();
+    fn log(text: &str) -> (EpochTable, LogOffset) {
+        let mut epochs = EpochTable::default();
         for (at, letter) in (0..).zip(text.bytes().filter(|letter| *letter != b'|')) {
             if epochs.0.last().is_none_or(|last| last.nonce != u64::from(letter)) {
                 let epoch = Epoch((letter.to_ascii_lowercase() - b'a').into());

@@ -22,7 +22,7 @@ use super::wire::{
     self, Acknowledgement, GROUP_MAGIC, HEARTBEAT_INTERVAL, HandshakeRequest, HandshakeResponse, PROTOCOL_VERSION,
     ReplicationFrameHeader,
 };
-use super::{EpochHistory, LeadershipCheckNumber, Member, Role};
+use super::{EpochTable, LeadershipCheckNumber, Member, Role};
 use crate::receiver::{LogReceiver, READ_BYTES};
 use crate::wire::{ReplicationConnectionError, read_within};
 
@@ -146,7 +146,7 @@ impl Follower {
         &self,
         address: &str,
         handshake: &HandshakeRequest,
-    ) -> Result<(Stream, LogOffset, EpochHistory), ReplicationConnectionError> {
+    ) -> Result<(Stream, LogOffset, EpochTable), ReplicationConnectionError> {
         let connector = self.member.options.connector.clone().timeout(CONNECT_TIMEOUT);
         let mut socket = connector.connect(address).await?;
         let exchange = async {
@@ -167,7 +167,7 @@ impl Follower {
 
     /// Cuts the log, and then takes the master's epochs. In the other order, a crash would leave bytes under a wrong
     /// epoch.
-    async fn adopt(&self, cut: LogOffset, epochs: EpochHistory) -> Result<(), ReplicationConnectionError> {
+    async fn adopt(&self, cut: LogOffset, epochs: EpochTable) -> Result<(), ReplicationConnectionError> {
         let (member, store) = (self.member.clone(), self.store.clone());
         let adopting = spawn_blocking(move || {
             assert!(store.is_follower(), "only a slave cuts its log or takes another replica's epochs");

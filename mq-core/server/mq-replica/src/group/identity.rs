@@ -11,7 +11,7 @@ use mq_store::backend::{open_if_exists, replace_file};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::EpochHistory;
+use super::EpochTable;
 
 const PATH: &str = "checkback/replica/identity.json";
 
@@ -23,7 +23,7 @@ pub struct StoreIdentity {
     pub token: DirectoryToken,
     /// True from `mq cluster init` until this replica has committed its first record.
     pub bootstrap: bool,
-    pub epochs: EpochHistory,
+    pub epochs: EpochTable,
 }
 
 impl StoreIdentity {
@@ -31,7 +31,7 @@ impl StoreIdentity {
     #[must_use]
     pub fn joining(group: &str) -> Self {
         let token = DirectoryToken(random_u64());
-        Self { group: group.to_owned(), token, bootstrap: false, epochs: EpochHistory::default() }
+        Self { group: group.to_owned(), token, bootstrap: false, epochs: EpochTable::default() }
     }
 
     /// Returns the identity of a directory that begins a group. `former` is the one that it has, if it was a replica

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::identity::IdentityFile;
 use super::leader_hints::LeaderHints;
-use super::{EpochHistory, Membership, Role, StoreIdentity};
+use super::{EpochTable, Membership, Role, StoreIdentity};
 use crate::port::ReplicationPort;
 
 /// What the controller's leader has said about candidates is valid for this long. A master that does not reach the
@@ -156,7 +156,7 @@ impl Member {
     }
 
     #[must_use]
-    pub fn epochs(&self) -> EpochHistory {
+    pub fn epochs(&self) -> EpochTable {
         self.identity.read(|identity| identity.epochs.clone())
     }
 

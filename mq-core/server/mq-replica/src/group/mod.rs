@@ -1,6 +1,6 @@
 //! A replica group: the controller names the master, and the log follows the master.
 //!
-//! [`Membership`], [`SyncStateTracker`] and [`EpochHistory`] decide, and do no IO. A [`Member`] sends heartbeats to the
+//! [`Membership`], [`SyncStateTracker`] and [`EpochTable`] decide, and do no IO. A [`Member`] sends heartbeats to the
 //! controller. Its store is kept by a [`Follower`] until the replica is elected, and by a [`Leader`] from then on.
 
 mod controller;
@@ -16,7 +16,7 @@ mod sender;
 mod sync_set;
 mod wire;
 
-pub use epochs::{EpochHistory, common_point};
+pub use epochs::{EpochTable, common_point};
 pub use follower::Follower;
 pub use identity::StoreIdentity;
 pub use leader::{Leader, StepDownReason};

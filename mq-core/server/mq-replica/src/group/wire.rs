@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::{EpochHistory, LeadershipCheckNumber};
+use super::{EpochTable, LeadershipCheckNumber};
 
 /// The version of these frames and of the control records. A master only accepts slaves with the same one.
 pub(super) const PROTOCOL_VERSION: u32 = 4;
@@ -36,7 +36,7 @@ pub(super) struct HandshakeRequest {
     pub(super) incarnation: Incarnation,
     /// The epoch whose master the slave wants to follow.
     pub(super) epoch: Epoch,
-    pub(super) epochs: EpochHistory,
+    pub(super) epochs: EpochTable,
     pub(super) min: LogOffset,
     pub(super) end: LogOffset,
     pub(super) settings: Vec<String>,
@@ -46,7 +46,7 @@ pub(super) struct HandshakeRequest {
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(super) enum HandshakeResponse {
     /// The slave cuts its log at `cut`, and then takes these epochs.
-    Follow { cut: LogOffset, epochs: EpochHistory },
+    Follow { cut: LogOffset, epochs: EpochTable },
     /// The other side leads another epoch.
     OtherEpoch(Epoch),
     /// The slave's log equals the master's up to `end`, and the master's files begin later, at `min`.

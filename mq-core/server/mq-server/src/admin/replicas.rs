@@ -56,7 +56,7 @@ pub(super) async fn status(admin: &Admin, extra_addresses: &[String]) -> Result<
     for broker in brokers.values() {
         rows.extend(master_and_slaves(admin, broker, &mut remarks).await);
     }
-    for (name, record) in view.unwrap_or_default().names {
+    for (name, record) in view.unwrap_or_default().brokers {
         let has_rows = groups.contains_key(&name) || brokers.contains_key(&name);
         let is_gone = record.state == BrokerState::Removed && !has_rows;
         if record.state != BrokerState::Active && !is_gone {

@@ -28,7 +28,7 @@ enum TierSubcommand {
         #[arg(long)]
         broker: Option<String>,
     },
-    /// Ends a conflict between a master's log and the bucket: the master begins a new history, and uploads its own log to it.
+    /// Ends a conflict between a master's log and the bucket: the master begins a new branch, and uploads its own log to it.
     Fork {
         #[command(flatten)]
         common: CommonOptions,
@@ -42,9 +42,9 @@ enum TierSubcommand {
     Verify {
         #[command(flatten)]
         store: BrokerConfigOptions,
-        /// The history to verify [default: the newest].
+        /// The branch to verify [default: the newest].
         #[arg(long, value_name = "ID")]
-        history: Option<String>,
+        branch: Option<String>,
     },
 }
 
@@ -58,9 +58,9 @@ pub(crate) async fn tier(command: &TierCommand) -> Result<OutputTable> {
             let result = fork(&common.connect().await?, broker, confirmation).await;
             result.map_err(|error| common.with_hint(error))
         }
-        TierSubcommand::Verify { store, history } => {
+        TierSubcommand::Verify { store, branch } => {
             let config = settings::load(store)?;
-            Box::pin(verify(&config, history.as_deref())).await
+            Box::pin(verify(&config, branch.as_deref())).await
         }
     }
 }
@@ -77,7 +77,7 @@ const STATUS_COLUMNS: [&str; 18] = [
     "pending ms",
     "gaps",
     "damaged reads",
-    "history",
+    "branch",
     "bucket",
     "encrypted",
     "gets",
@@ -145,7 +145,7 @@ fn status_cells(status: &TierStatus) -> Vec<Value> {
         status.pending_ms.into(),
         status.gaps.into(),
         status.damaged_reads.into(),
-        status.history.clone().into(),
+        status.branch.clone().into(),
         status.bucket.as_str().into(),
         status.is_encrypted.into(),
         status.gets.into(),
@@ -164,20 +164,20 @@ async fn fork(admin: &Admin, broker: &str, confirmation: &ConfirmationFlag) -> R
     };
     let consequence = format!(
         "{name} reports: {conflict}\nAfter a fork, consumers and restores follow the log of this broker. Messages that only the \
-         bucket has stay in the old history until it expires, and only `mq store restore --history` reaches them. If another broker \
+         bucket has stay in the old branch until it expires, and only `mq store restore --branch` reaches them. If another broker \
          uses this archive, do not fork: give it another brokerName or bucket"
     );
     confirmation.wait_for(&consequence, name)?;
-    let history = admin.fork_tier_history(&master).await?.history.unwrap_or_default();
-    Ok(OutputTable::done(format!("{name} has begun the history {history}")))
+    let branch = admin.fork_tier_branch(&master).await?.branch.unwrap_or_default();
+    Ok(OutputTable::done(format!("{name} has begun the branch {branch}")))
 }
 
-async fn verify(config: &BrokerConfig, history: Option<&str>) -> Result<OutputTable> {
+async fn verify(config: &BrokerConfig, branch: Option<&str>) -> Result<OutputTable> {
     let bucket = config.bucket()?.context(
         "the settings name no archive: give the broker's file with -c, which needs objectStoreBucket or tieredStoreFilePath",
     )?;
     let url = bucket.to_string();
-    let backup = Backup::open(bucket, history).await?;
+    let backup = Backup::open(bucket, branch).await?;
     let report = backup.verify().await?;
     let log = backup.range();
     let errors: Vec<String> = report.errors.iter().map(ToString::to_string).collect();
@@ -186,8 +186,8 @@ async fn verify(config: &BrokerConfig, history: Option<&str>) -> Result<OutputTa
         lines.push(format!("log offsets {}..{} were removed before they were archived", gap.start, gap.end));
     }
     lines.push(format!(
-        "history {} in {url}: {} records in log offsets {}..{}; {} parts and {} tails with {} bytes",
-        backup.history(),
+        "branch {} in {url}: {} records in log offsets {}..{}; {} parts and {} tails with {} bytes",
+        backup.branch(),
         report.records,
         log.start,
         log.end,
@@ -202,7 +202,7 @@ async fn verify(config: &BrokerConfig, history: Option<&str>) -> Result<OutputTa
         "errors": errors,
         "gaps": gaps,
         "bucket": url,
-        "history": backup.history(),
+        "branch": backup.branch(),
         "logFrom": log.start,
         "logTo": log.end,
         "records": report.records,

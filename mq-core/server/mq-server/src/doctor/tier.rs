@@ -27,14 +27,14 @@ pub(super) fn check(config: &BrokerConfig, is_store_empty: bool) -> Option<Check
     let encryption = if is_encrypted { "encrypted" } else { "not encrypted" };
     // A replica or a slave gets its log from the master.
     let may_join_empty = config.replication.in_group || matches!(config.replication.role, BrokerRole::Slave);
-    Some(match crate::block_on(newest_history(bucket)) {
-        Ok(None) => CheckResult::ok(WHAT, format!("{url} has no history yet; {encryption}")),
-        Ok(Some(history)) if is_store_empty && !may_join_empty => CheckResult::warn(
+    Some(match crate::block_on(newest_branch(bucket)) {
+        Ok(None) => CheckResult::ok(WHAT, format!("{url} has no branch yet; {encryption}")),
+        Ok(Some(branch)) if is_store_empty && !may_join_empty => CheckResult::warn(
             WHAT,
-            format!("{url} has the history {history}, and the store {} is empty", config.store_root.display()),
+            format!("{url} has the branch {branch}, and the store {} is empty", config.store_root.display()),
             "run `mq store restore` before the first start, or give a new installation its own bucket or brokerName",
         ),
-        Ok(Some(history)) => CheckResult::ok(WHAT, format!("{url} has the history {history}; {encryption}")),
+        Ok(Some(branch)) => CheckResult::ok(WHAT, format!("{url} has the branch {branch}; {encryption}")),
         Err(error) if lacks_access_key(config) => CheckResult::fail(
             WHAT,
             format!(
@@ -56,11 +56,11 @@ fn lacks_access_key(config: &BrokerConfig) -> bool {
         && std::env::var_os("AWS_ACCESS_KEY_ID").is_none_or(|key| key.is_empty())
 }
 
-async fn newest_history(bucket: Bucket) -> Result<Option<String>> {
+async fn newest_branch(bucket: Bucket) -> Result<Option<String>> {
     let opening = tokio::time::timeout(BUCKET_TIMEOUT, Box::pin(Backup::open(bucket, None)));
     match opening.await.context("the bucket does not respond")? {
-        Ok(backup) => Ok(Some(backup.history().to_owned())),
-        Err(TierError::NoHistory { .. }) => Ok(None),
+        Ok(backup) => Ok(Some(backup.branch().to_owned())),
+        Err(TierError::NoBranch { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

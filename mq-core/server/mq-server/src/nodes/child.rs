@@ -1,5 +1,4 @@
-//! A server as a child process: starts it, forwards its log, restarts it when it dies, and stops it. Knows nothing of
-//! replica groups.
+//! A server as a child process: starts it, forwards its log, restarts it when it dies, and stops it.
 
 use std::ffi::OsString;
 use std::process::{ExitStatus, Stdio};
@@ -15,8 +14,8 @@ use crate::{banner, environment};
 
 /// Pause before a server that died starts again. It leaves time to watch the failover.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// How long a server may take to stop before it is killed. A replica would relay for its clients much longer, but here it has
-/// no master left to relay to. What it has acknowledged is on disk.
+/// How long a server may take to stop before it is killed. A replica would forward for its clients much longer, but here it has
+/// no master left to forward to. What it has acknowledged is on disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct ChildServerSpec {

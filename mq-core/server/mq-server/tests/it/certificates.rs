@@ -73,10 +73,10 @@ fn a_renewed_certificate_keeps_its_hosts() {
 #[test]
 fn a_node_certificate_adds_the_first_user_of_separate_servers() {
     let operator = with_certificates();
-    let names = operator.start(&format!("namesrv --port 0 {NODE}"), "namesrv.log");
-    let at = names.address("name server");
+    let namesrv = operator.start(&format!("namesrv --port 0 {NODE}"), "namesrv.log");
+    let at = namesrv.address("name server");
     let broker = operator.start(&format!("broker --store @store --port 0 -n {at} {NODE}"), "broker.log");
-    for server in [&names, &broker] {
+    for server in [&namesrv, &broker] {
         assert!(banner_line(server, "security").starts_with("authentication enforcing, TLS enforcing"));
     }
     for address in [at, broker.broker()] {

@@ -39,8 +39,8 @@ fn tools_cannot_override_a_flag() {
     fs::write(directory.path().join("config/broker.properties"), "brokerName=saved").unwrap();
     let mq = MqProcess::up(directory.path(), &["--set", "brokerName=flag"]);
     assert!(mq.stdout_lines.iter().any(|line| line.contains("(flag of ")), "{:?}", mq.stdout_lines);
-    let names = mq.address("name server").to_string();
-    let (success, _, error) = run_mq(&["admin", "-n", &names, "broker", "set", "brokerName=tool"]);
+    let namesrv = mq.address("name server").to_string();
+    let (success, _, error) = run_mq(&["admin", "-n", &namesrv, "broker", "set", "brokerName=tool"]);
     assert!(!success && error.contains("brokerName is set by a flag or an environment variable"), "{error}");
     assert!(mq.stop().success());
 }

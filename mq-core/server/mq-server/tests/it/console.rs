@@ -71,10 +71,10 @@ fn standalone_console_works_when_up_cannot_bind_its_console_port() {
     );
     assert_eq!(WireClient::connect(mq.broker()).send("orders", "one").queue_offset.0, 0);
 
-    let names = mq.address("name server").to_string();
-    let (started, error) = run_mq_for_stderr(&["console", "-n", &names, "--port", "0", "--bind", "0.0.0.0"]);
+    let namesrv = mq.address("name server").to_string();
+    let (started, error) = run_mq_for_stderr(&["console", "-n", &namesrv, "--port", "0", "--bind", "0.0.0.0"]);
     assert!(!started && error.contains("without --insecure"), "{error}");
-    let mut alone = MqProcess::start(&["console", "-n", &names, "--port", "0", "--read-only"]);
+    let mut alone = MqProcess::start(&["console", "-n", &namesrv, "--port", "0", "--read-only"]);
     alone.wait_until_ready();
     let console = ConsoleClient::from_process(&alone);
     assert_eq!(console.wait_until("/api/topics", |_| true)["rows"][0]["name"], "orders");
@@ -87,12 +87,12 @@ fn standalone_console_works_when_up_cannot_bind_its_console_port() {
 fn the_lists_add_up_two_brokers_and_show_a_slave_with_its_master() {
     let directory = tempfile::tempdir().unwrap();
     let first = up(directory.path(), &["--console-port", "0"]);
-    let names = first.address("name server").to_string();
+    let namesrv = first.address("name server").to_string();
     let start = |folder: &str, role: &str| {
         let [conf, store] = [format!("{folder}.conf"), folder.into()].map(|name| directory.path().join(name));
         std::fs::write(&conf, format!("brokerName=broker-b\nmappedFileSizeCommitLog=16777216\n{role}")).unwrap();
         let [conf, store] = [&conf, &store].map(|path| path.to_str().unwrap());
-        let mut mq = MqProcess::start(&["broker", "-n", &names, "-c", conf, "--store", store, "--port", "0"]);
+        let mut mq = MqProcess::start(&["broker", "-n", &namesrv, "-c", conf, "--store", store, "--port", "0"]);
         mq.wait_until_ready();
         mq
     };
@@ -143,7 +143,7 @@ fn run_in_shell(line: &str) -> (bool, String) {
 }
 
 /// Gives every page something to show, under names that a shell or the argument parser could misread. Returns the paths.
-fn fill(console: &ConsoleClient, names: &str) -> Vec<String> {
+fn fill(console: &ConsoleClient, namesrv: &str) -> Vec<String> {
     console.post("/api/topics", &json!({"name": "-a|b", "queues": 1}));
     console.post("/api/topics", &json!({"name": "%DLQ%-g", "queues": 1}));
     console.post("/api/groups", &json!({"name": "-g"}));
@@ -155,7 +155,7 @@ fn fill(console: &ConsoleClient, names: &str) -> Vec<String> {
     console.post("/api/topics/-a%7Cb/send", &json!({"body": "later", "delaySeconds": 3600}));
     let sent = console.post("/api/topics/-a%7Cb/send", &json!({"body": "now", "keys": ["it's;$x"], "trace": true}));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let producer = Producer::builder(names).group("shop").send_timeout(TIMEOUT).build().await.unwrap();
+        let producer = Producer::builder(namesrv).group("shop").send_timeout(TIMEOUT).build().await.unwrap();
         producer.send_half(Message::new("-a|b", "half").check_after(Duration::from_secs(3600))).await.unwrap();
     });
     let [id, offset_id] = ["id", "offsetId"].map(|name| sent[name].as_str().unwrap());

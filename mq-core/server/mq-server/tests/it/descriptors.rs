@@ -24,9 +24,9 @@ fn idle_connections_leave_descriptors_for_segments_and_new_topics() {
     let conf = directory.path().join("broker.conf");
     std::fs::write(&conf, "mappedFileSizeCommitLog=65536\n").expect("written");
     let mq = MqProcess::up_with_descriptors(&directory.path().join("store"), &conf, DESCRIPTORS);
-    let (mut client, names) = (WireClient::connect(mq.broker()), mq.address("name server "));
+    let (mut client, namesrv) = (WireClient::connect(mq.broker()), mq.address("name server "));
     client.send("before", "connected");
-    let (_to_broker, _to_name_server) = (idle(mq.broker()), idle(names));
+    let (_to_broker, _to_name_server) = (idle(mq.broker()), idle(namesrv));
     let body: &str = "x".repeat(4 << 10).leak();
     for topic in 0..MESSAGES {
         client.send(&format!("topic-{topic}"), body);

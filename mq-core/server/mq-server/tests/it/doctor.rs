@@ -11,8 +11,8 @@ fn running_broker_is_detected_by_its_lock_and_ports() {
     let store = directory.path().join("store");
     let path = store.to_str().expect("a plain path");
     let running = MqProcess::up(&store, &[]);
-    let [port, names] = [running.broker(), running.address("name server")].map(|address| address.port().to_string());
-    let arguments = ["doctor", "--store", path, "--port", &port, "--namesrv-port", &names, "--json"];
+    let [port, namesrv] = [running.broker(), running.address("name server")].map(|address| address.port().to_string());
+    let arguments = ["doctor", "--store", path, "--port", &port, "--namesrv-port", &namesrv, "--json"];
     let (_, output, _) = run_mq(&arguments);
     let findings: Vec<serde_json::Value> = serde_json::from_str(&output).expect("JSON");
     let verdict = |what: &str, text: &str| {
@@ -46,9 +46,9 @@ fn async_flush_is_reported_only_where_it_applies() {
 fn duplicate_broker_name_is_reported_by_brokers_name_server_and_doctor() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name).to_str().expect("a plain path").to_owned();
-    let errors = ["names", "one", "other"].map(|name| directory.path().join(format!("{name}.log")));
-    let names = MqProcess::ready_with_stderr(&["namesrv", "--port", "0"], &errors[0]);
-    let at = names.address("name server ");
+    let errors = ["namesrv", "one", "other"].map(|name| directory.path().join(format!("{name}.log")));
+    let namesrv = MqProcess::ready_with_stderr(&["namesrv", "--port", "0"], &errors[0]);
+    let at = namesrv.address("name server ");
     let broker = |name: &str, errors| {
         MqProcess::ready_with_stderr(&["broker", "--store", &path(name), "--port", "0", "-n", &at.to_string()], errors)
     };
@@ -64,7 +64,7 @@ fn duplicate_broker_name_is_reported_by_brokers_name_server_and_doctor() {
     let port = at.port().to_string();
     let (_, output, _) = run_mq(&["doctor", "--store", &path("none"), "--port", "0", "--namesrv-port", &port]);
     assert!(output.contains("registration") && output.contains("another brokerName"), "{output}");
-    assert!([other, one, names].into_iter().all(|mq| mq.stop().success()));
+    assert!([other, one, namesrv].into_iter().all(|mq| mq.stop().success()));
     for log in errors {
         let text = std::fs::read_to_string(&log).expect("its stderr");
         assert!(warns(&text), "{}: {text}", log.display());
@@ -91,9 +91,9 @@ fn doctor_fails_without_creating_the_store_when_a_port_cannot_be_bound() {
 fn doctor_asks_named_name_servers_and_checks_no_port_for_them() {
     let directory = tempfile::tempdir().expect("a directory");
     let running = MqProcess::up(&directory.path().join("running"), &[]);
-    let names = running.address("name server").to_string();
+    let namesrv = running.address("name server").to_string();
     let store = directory.path().join("store");
-    let (_, output, error) = run_mq(&["doctor", "--store", store.to_str().unwrap(), "--port", "0", "-n", &names]);
+    let (_, output, error) = run_mq(&["doctor", "--store", store.to_str().unwrap(), "--port", "0", "-n", &namesrv]);
     assert!(output.contains("no group is more than") && !output.contains("for the name server"), "{output}{error}");
     assert!(running.stop().success());
 }

@@ -22,8 +22,8 @@ use crate::security::Operator;
 const GROUP: &str = "order-service";
 
 fn explain(mq: &MqProcess, key: &str) -> Value {
-    let names = mq.address("name server").to_string();
-    let (success, output, error) = run_mq(&["explain", "--namesrv", &names, key, "--json"]);
+    let namesrv = mq.address("name server").to_string();
+    let (success, output, error) = run_mq(&["explain", "--namesrv", &namesrv, key, "--json"]);
     let response: Value = serde_json::from_str(&output).expect("JSON, whatever the status");
     assert_eq!(success, response["timeline"] != serde_json::json!([]), "{response}: {error}");
     response
@@ -64,17 +64,17 @@ fn assert_commands_exist(fix: &str) {
 fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     wait_until_missing(&mq, "order-7", "half", "has the key");
     for (words, why) in [
         (["--key", "order-7", "--topic", "NOPE"], "topic NOPE is not known"),
         (["--topic", "NOPE", "--key", ""], "a value is required"),
     ] {
-        let (success, _, output) = run_mq(&[&["explain", "--namesrv", &names][..], &words].concat());
+        let (success, _, output) = run_mq(&[&["explain", "--namesrv", &namesrv][..], &words].concat());
         assert!(!success && output.contains(why), "{words:?}: {output}");
     }
-    let (_, output, error) = run_mq(&["explain", "--namesrv", &names, "--key", "order-7"]);
+    let (_, output, error) = run_mq(&["explain", "--namesrv", &namesrv, "--key", "order-7"]);
     assert!(
         output.contains("missing: half message: no half message and no message")
             && output.contains("mq outbox list --key order-7")
@@ -83,7 +83,7 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
     );
 
     let (producer, half) = runtime.block_on(async {
-        let producer = Producer::builder(&names).group(GROUP);
+        let producer = Producer::builder(&namesrv).group(GROUP);
         let producer = producer.checker(async |_: TransactionCheck| Verdict::Unknown).build().await.expect("valid");
         let message = Message::new("ORDER_PAID", "{}").key("order-7").check_after(Duration::from_secs(3600));
         let half = producer.send_half(message).await.expect("stored");
@@ -98,7 +98,7 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
 
     let succeeds = Arc::new(AtomicBool::new(false));
     let consumer = |succeeds: Arc<AtomicBool>| {
-        let builder = PushConsumer::builder(&names).group("packets").subscribe("ORDER_PAID", Filter::all());
+        let builder = PushConsumer::builder(&namesrv).group("packets").subscribe("ORDER_PAID", Filter::all());
         let builder = builder.consume_from(ConsumeFrom::First);
         builder.options(|options| options.commit_interval = Duration::from_millis(100)).concurrent(move |_| {
             std::future::ready(if succeeds.load(Ordering::Relaxed) {
@@ -112,7 +112,7 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
     wait_until_missing(&mq, "order-7", "delivery", "packets failed it");
     succeeds.store(true, Ordering::Relaxed);
     let timeout = TIMEOUT.as_secs().to_string();
-    let waited = run_mq(&["explain", "--namesrv", &names, "order-7", "--wait", &timeout, "--json"]);
+    let waited = run_mq(&["explain", "--namesrv", &namesrv, "order-7", "--wait", &timeout, "--json"]);
     let done: Value = serde_json::from_str(&waited.1).expect("JSON");
     assert_eq!((&done["waiting"], &done["missing"]), (&serde_json::json!([]), &serde_json::json!([])), "{done}");
     let explanation = stages(&done, "timeline");
@@ -123,7 +123,7 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
     runtime.block_on(running.shut_down());
     runtime.block_on(producer.close());
     let (success, output, error) =
-        run_mq(&["explain", "--namesrv", &names, "--key", "order-7", "--topic", "ORDER_PAID"]);
+        run_mq(&["explain", "--namesrv", &namesrv, "--key", "order-7", "--topic", "ORDER_PAID"]);
     assert!(success && output.contains("half message") && output.contains("nothing is missing"), "{output}{error}");
     assert!(mq.stop().success());
 }
@@ -161,11 +161,11 @@ async fn pop(consumer: &mut FrameClient, group: &str, topic: &str) -> Option<Com
 fn popped_message_is_not_reported_as_acknowledged() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
-    assert!(run_mq(&["admin", "--namesrv", &names, "group", "create", "drivers"]).0);
+    let namesrv = mq.address("name server").to_string();
+    assert!(run_mq(&["admin", "--namesrv", &namesrv, "group", "create", "drivers"]).0);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let (mut consumer, ack) = runtime.block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         producer.send(Message::new("PARCELS", "{}").key("parcel-1")).await.expect("stored");
         let mut consumer = FrameClient::connect(mq.broker()).await;
         let ack = eventually("a message is popped", async || pop(&mut consumer, "drivers", "PARCELS").await).await;
@@ -182,17 +182,17 @@ fn popped_message_is_not_reported_as_acknowledged() {
 fn different_filters_of_a_group_are_named_with_their_clients() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let messages = [("paid", true), ("refunded", true), ("shipped", false)];
     runtime.block_on(async {
-        let producer = Producer::builder(&names).send_timeout(TIMEOUT).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).send_timeout(TIMEOUT).build().await.expect("valid");
         for (tag, _) in messages {
             producer.send(Message::new("ORDERS", "{}").tags(tag).key(tag)).await.expect("stored");
         }
     });
     let members = ["paid", "refunded"].map(|tag| {
-        let builder = PushConsumer::builder(&names).group("packets").subscribe("ORDERS", Filter::tags(tag));
+        let builder = PushConsumer::builder(&namesrv).group("packets").subscribe("ORDERS", Filter::tags(tag));
         let builder = builder.concurrent(|_: Vec<ReceivedMessage>| std::future::ready(ConsumeAction::Ack));
         runtime.block_on(builder.start()).expect("valid")
     });
@@ -201,7 +201,7 @@ fn different_filters_of_a_group_are_named_with_their_clients() {
         let text = eventually_blocking(key, || matching(explain(&mq, key).to_string(), |text| text.contains(&filters)));
         assert_eq!(text.contains("not for packets"), !is_wanted, "{text}");
     }
-    let (_, clients, error) = run_mq(&["admin", "--namesrv", &names, "group", "clients", "packets", "--json"]);
+    let (_, clients, error) = run_mq(&["admin", "--namesrv", &namesrv, "group", "clients", "packets", "--json"]);
     assert!(clients.contains("ORDERS:paid") && clients.contains("ORDERS:refunded"), "{clients}{error}");
     for member in members {
         runtime.block_on(member.shut_down());
@@ -212,11 +212,11 @@ fn different_filters_of_a_group_are_named_with_their_clients() {
 fn resent_dead_letter_reaches_only_its_group() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let succeeds = Arc::new(AtomicBool::new(false));
     let consume = |group: &'static str, succeeds: Arc<AtomicBool>, handled: Arc<AtomicUsize>| {
-        let builder = PushConsumer::builder(&names).group(group).subscribe("PAID", Filter::all());
+        let builder = PushConsumer::builder(&namesrv).group(group).subscribe("PAID", Filter::all());
         let builder = builder.consume_from(ConsumeFrom::First).options(|options| {
             (options.commit_interval, options.max_reconsume_times) = (Duration::from_millis(100), Some(0));
         });
@@ -231,7 +231,7 @@ fn resent_dead_letter_reaches_only_its_group() {
     };
     let (tried, others) = (Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default());
     let running = runtime.block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         producer.send(Message::new("PAID", "{}").key("order-9")).await.expect("stored");
         let packets = consume("packets", succeeds.clone(), tried.clone()).start().await.expect("valid");
         let others = consume("points", Arc::new(AtomicBool::new(true)), others.clone()).start().await.expect("valid");
@@ -242,7 +242,7 @@ fn resent_dead_letter_reaches_only_its_group() {
     assert!(fix.contains("mq admin message resend packets --key "), "{fix}");
     let command = fix.split('`').nth(1).expect("a command").split(' ').skip(1);
     let admin_json = |words: &[&str]| -> Value {
-        let (success, output, error) = run_mq(&[&["admin", "--namesrv", &names, "--json"], words].concat());
+        let (success, output, error) = run_mq(&[&["admin", "--namesrv", &namesrv, "--json"], words].concat());
         assert!(success, "{words:?}: {error}");
         serde_json::from_str(&output).expect("JSON")
     };
@@ -262,7 +262,7 @@ fn resent_dead_letter_reaches_only_its_group() {
     let blocks_drain = || admin_json(&["broker", "drain", broker, "--status"]).to_string().contains("deadLetters");
     assert!(blocks_drain());
     succeeds.store(true, Ordering::Relaxed);
-    let words: Vec<&str> = command.chain(["--namesrv", &names]).collect();
+    let words: Vec<&str> = command.chain(["--namesrv", &namesrv]).collect();
     let (success, output, error) = run_mq(&words);
     assert!(success && output.contains("PAID") && output.contains("order-9"), "{output}{error}");
     eventually_blocking("the dead letter is closed", || !blocks_drain());
@@ -270,7 +270,7 @@ fn resent_dead_letter_reaches_only_its_group() {
     assert_eq!(others.load(Ordering::Relaxed), 1, "another group does not see it again");
     let explanation = wait_until_complete(&mq, "order-9");
     assert!(explanation.to_string().contains("packets gets it again: an operator has sent it"), "{explanation}");
-    let unknown = run_mq(&["admin", "--namesrv", &names, "message", "resend", "packets", "--key", "order-10"]);
+    let unknown = run_mq(&["admin", "--namesrv", &namesrv, "message", "resend", "packets", "--key", "order-10"]);
     assert!(!unknown.0 && unknown.2.contains("no dead letter with the key order-10"), "{unknown:?}");
     running.into_iter().for_each(|consumer| runtime.block_on(consumer.shut_down()));
     assert!(mq.stop().success());
@@ -281,17 +281,17 @@ fn resent_dead_letter_reaches_only_its_group() {
 fn next_retry_is_shown_when_a_resent_dead_letter_fails() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let failing = |retries| {
-        let builder = PushConsumer::builder(&names).group("packets").subscribe("PAID", Filter::all());
+        let builder = PushConsumer::builder(&namesrv).group("packets").subscribe("PAID", Filter::all());
         let builder = builder.consume_from(ConsumeFrom::First).options(|options| {
             (options.commit_interval, options.max_reconsume_times) = (Duration::from_millis(100), Some(retries));
         });
         runtime.block_on(builder.concurrent(|_| std::future::ready(ConsumeAction::RetryAfterLevel(18))).start())
     };
     runtime.block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         producer.send(Message::new("PAID", "{}").key("order-9")).await.expect("stored");
     });
     let first = failing(0).expect("valid");
@@ -299,7 +299,7 @@ fn next_retry_is_shown_when_a_resent_dead_letter_fails() {
     runtime.block_on(first.shut_down());
     let second = failing(16).expect("valid");
     let (success, _, error) =
-        run_mq(&["admin", "--namesrv", &names, "message", "resend", "packets", "--key", "order-9"]);
+        run_mq(&["admin", "--namesrv", &namesrv, "message", "resend", "packets", "--key", "order-9"]);
     assert!(success, "{error}");
     wait_until_missing(&mq, "order-9", "delivery", "packets failed it; try 2 comes in 119 min");
     runtime.block_on(second.shut_down());
@@ -311,15 +311,15 @@ fn next_retry_is_shown_when_a_resent_dead_letter_fails() {
 fn delayed_messages_show_their_due_time() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let consumer = runtime.block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         let message = |key: &str| Message::new("GIFTS", "{}").key(key);
         producer.send(message("by-timer").delay(Duration::from_secs(7200))).await.expect("stored");
         producer.send(message("by-level").delay_level(18)).await.expect("stored");
         producer.send(message("again")).await.expect("stored");
-        let builder = PushConsumer::builder(&names).group("packers").subscribe("GIFTS", Filter::all());
+        let builder = PushConsumer::builder(&namesrv).group("packers").subscribe("GIFTS", Filter::all());
         let builder = builder.consume_from(ConsumeFrom::First);
         builder.concurrent(|_| std::future::ready(ConsumeAction::RetryAfterLevel(18))).start().await.expect("valid")
     });
@@ -350,14 +350,14 @@ fn delayed_messages_show_their_due_time() {
 fn redelivery_is_predicted_when_a_consumer_left_without_committing() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let consumer = runtime.block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         for key in ["parcel-0", "parcel-1"] {
             producer.send_by_hash(Message::new("PARCELS", "{}").key(key), "one queue").await.expect("stored");
         }
-        let builder = PushConsumer::builder(&names).group("drivers").subscribe("PARCELS", Filter::all());
+        let builder = PushConsumer::builder(&namesrv).group("drivers").subscribe("PARCELS", Filter::all());
         let builder = builder.consume_from(ConsumeFrom::First).options(|options| {
             (options.commit_interval, options.trace) = (Duration::from_secs(3600), Some(TRACE_TOPIC.into()));
         });
@@ -386,7 +386,7 @@ fn redelivery_is_predicted_when_a_consumer_left_without_committing() {
         "drivers has no consumer online, and left no position behind the message: its next consumer may get it";
     wait_for_step(prediction);
     // Without an offset, the group is known only by its traces.
-    let (success, _, error) = run_mq(&["admin", "--namesrv", &names, "group", "delete", "drivers", "--yes"]);
+    let (success, _, error) = run_mq(&["admin", "--namesrv", &namesrv, "group", "delete", "drivers", "--yes"]);
     assert!(success, "{error}");
     wait_for_step(prediction);
     assert!(mq.stop().success());
@@ -399,19 +399,19 @@ fn reader_of_topics_and_groups_gets_the_explanation_of_a_super_user() {
     std::fs::write(operator.path("secret"), operator.succeed("user add support --store @store")).unwrap();
     operator.succeed("acl allow support Get Topic:* Group:* --store @store");
     let mq = operator.up("");
-    let names = mq.address("name server").to_string();
-    operator.eventually_succeed(&format!("admin topic create orders -n {names}"));
-    operator.succeed(&format!("admin message send orders later --key order-7 --delay 1h -n {names}"));
+    let namesrv = mq.address("name server").to_string();
+    operator.eventually_succeed(&format!("admin topic create orders -n {namesrv}"));
+    operator.succeed(&format!("admin message send orders later --key order-7 --delay 1h -n {namesrv}"));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let producer =
-            Producer::builder(&names).group(GROUP).security(SecurityOptions::default().credentials(credentials));
+            Producer::builder(&namesrv).group(GROUP).security(SecurityOptions::default().credentials(credentials));
         let producer = producer.checker(async |_: TransactionCheck| Verdict::Unknown).build().await.unwrap();
         for verdict in [Verdict::Rollback, Verdict::Commit] {
             let half = producer.send_half(Message::new("orders", "{}").key("order-7")).await.unwrap();
             producer.end(&half, verdict).await.unwrap();
         }
         // Verdicts may still be on their way, so the producer has to stay.
-        let explain = |flags: &str| operator.json(&format!("explain order-7 -n {names} {flags}"));
+        let explain = |flags: &str| operator.json(&format!("explain order-7 -n {namesrv} {flags}"));
         eventually_blocking("both users see the same steps", || {
             let both = [explain(""), explain("--access-key support --secret-key-file @secret")];
             matching(both, |[admin, support]| {
@@ -429,16 +429,16 @@ fn explanation_needs_no_right_on_a_retry_topic_that_does_not_exist() {
     std::fs::write(operator.path("secret"), operator.succeed("user add support --store @store")).unwrap();
     operator.succeed("acl allow support Get Topic:orders Group:g Topic:%DLQ%g --store @store");
     let mq = operator.up("");
-    let names = mq.address("name server");
+    let namesrv = mq.address("name server");
     for line in [
         "topic create orders",
         "group create g",
         "message send orders hello --key order-7",
         "offset reset g orders --to start --apply",
     ] {
-        operator.eventually_succeed(&format!("admin {line} -n {names}"));
+        operator.eventually_succeed(&format!("admin {line} -n {namesrv}"));
     }
-    let explain = format!("explain order-7 -n {names} --access-key support --secret-key-file @secret --json");
+    let explain = format!("explain order-7 -n {namesrv} --access-key support --secret-key-file @secret --json");
     let explanation: Value = serde_json::from_str(&operator.eventually_succeed(&explain)).unwrap();
     assert_eq!(explanation["missing"][0]["remedy"]["group"], "g", "{explanation}");
 }

@@ -40,9 +40,9 @@ impl FakeInboxDatabase {
     }
 }
 
-fn packets_consumer(names: &str, database: &FakeInboxDatabase) -> PushConsumerBuilder {
+fn packets_consumer(namesrv: &str, database: &FakeInboxDatabase) -> PushConsumerBuilder {
     let (handler, inbox) = (database.clone(), database.clone());
-    PushConsumer::builder(names)
+    PushConsumer::builder(namesrv)
         .group("packets")
         .subscribe("PAID", Filter::all())
         .consume_from(ConsumeFrom::First)
@@ -58,18 +58,18 @@ fn packets_consumer(names: &str, database: &FakeInboxDatabase) -> PushConsumerBu
 fn inbox_skips_after_a_reset_but_not_on_repeat() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let (runtime, database) = (tokio::runtime::Runtime::new().expect("a runtime"), FakeInboxDatabase::default());
     let consumer = runtime.block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         for order in 0..3 {
             producer.send(Message::json("PAID", &order).key(format!("order-{order}"))).await.expect("stored");
         }
         producer.close().await;
-        packets_consumer(&names, &database).start().await.expect("valid")
+        packets_consumer(&namesrv, &database).start().await.expect("valid")
     });
     let admin = |words: &str| {
-        let before = ["admin", "--namesrv", &names];
+        let before = ["admin", "--namesrv", &namesrv];
         run_mq(&before.into_iter().chain(words.split(' ')).collect::<Vec<_>>())
     };
     eventually_blocking("the inbox has all messages", || {
@@ -118,10 +118,10 @@ fn repeat_finds_each_message_once_when_one_is_stored_twice() {
     const MESSAGES: usize = 70;
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let (runtime, database) = (tokio::runtime::Runtime::new().expect("a runtime"), FakeInboxDatabase::default());
     let consumer = runtime.block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         for number in 0..MESSAGES {
             let message = Message::json("PAID", &number).key("user-7").property("UNIQ_KEY", format!("id-{number}"));
             producer.send(message.clone()).await.expect("stored");
@@ -130,10 +130,10 @@ fn repeat_finds_each_message_once_when_one_is_stored_twice() {
             }
         }
         producer.close().await;
-        packets_consumer(&names, &database).start().await.expect("valid")
+        packets_consumer(&namesrv, &database).start().await.expect("valid")
     });
     let repeated = |words: &[&str]| -> BTreeSet<String> {
-        let before = ["admin", "--namesrv", &names, "--json", "message", "repeat", "packets"];
+        let before = ["admin", "--namesrv", &namesrv, "--json", "message", "repeat", "packets"];
         let (success, output, error) = run_mq(&[&before[..], words].concat());
         assert!(success, "{words:?}: {error}");
         let rows: Vec<Value> = serde_json::from_str(&output).expect("rows");
@@ -150,17 +150,17 @@ fn repeat_finds_each_message_once_when_one_is_stored_twice() {
 fn repeat_is_not_reported_as_failed_when_its_response_is_slow_or_lost() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     // The handler takes longer than the timeout of other requests.
     let (brief, slow) = (Duration::from_millis(100), Duration::from_millis(400));
     let client_to_close = Arc::new(Mutex::new(None::<mq_client::Client>));
     let shared_client = client_to_close.clone();
     let consumer = runtime.block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         let receipt = producer.send(Message::new("PAID", "{}").key("order-1")).await.expect("stored");
         producer.close().await;
-        let consumer = PushConsumer::builder(&names).group("packets").subscribe("PAID", Filter::all());
+        let consumer = PushConsumer::builder(&namesrv).group("packets").subscribe("PAID", Filter::all());
         let consumer = consumer.concurrent(move |batch: Vec<ReceivedMessage>| {
             let (repeats, client_to_close) = (batch[0].repeats, shared_client.lock().expect("no panic").clone());
             async move {
@@ -174,12 +174,12 @@ fn repeat_is_not_reported_as_failed_when_its_response_is_slow_or_lost() {
             }
         });
         let consumer = consumer.start().await.expect("valid");
-        let admin = Admin::new(ClientOptions::new(&names)).expect("valid");
+        let admin = Admin::new(ClientOptions::new(&namesrv)).expect("valid");
         let (master, message) = (&admin.masters().await.expect("one")[0], &receipt.offset_message_id);
         let message = admin.message_by_offset_id(message).await.expect("it is there");
         let members = admin.consumers("packets").await.expect("connected").into_iter();
         let members: Vec<_> = members.map(|(_, members)| members).collect();
-        let options = ClientOptions { request_timeout: brief, ..ClientOptions::new(&names) };
+        let options = ClientOptions { request_timeout: brief, ..ClientOptions::new(&namesrv) };
         let short_timeout_admin = Admin::new(options).expect("valid");
         let done =
             short_timeout_admin.repeat(master, "packets", &members, &message, "alice").await.expect("a response");
@@ -188,7 +188,7 @@ fn repeat_is_not_reported_as_failed_when_its_response_is_slow_or_lost() {
     });
     *client_to_close.lock().expect("no panic") = Some(consumer.client().clone());
     let repeat = ["message", "repeat", "packets", "--topic", "PAID", "--key", "order-1", "--apply"];
-    let (success, output, error) = run_mq(&[&["admin", "--namesrv", &names][..], &repeat].concat());
+    let (success, output, error) = run_mq(&[&["admin", "--namesrv", &namesrv][..], &repeat].concat());
     assert!(success, "{error}");
     for part in [
         "no response; it may have been handled, so check before you repeat it",
@@ -204,17 +204,17 @@ fn repeat_is_not_reported_as_failed_when_its_response_is_slow_or_lost() {
 fn lookups_never_connect_to_the_address_in_an_offset_id() {
     let directory = tempfile::tempdir().expect("a directory");
     let mq = MqProcess::up(directory.path(), &[]);
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     let stranger = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     stranger.set_nonblocking(true).expect("an open socket");
     let id =
         mq_protocol::message_id::offset_id(stranger.local_addr().expect("bound"), mq_protocol::ids::LogOffset::ZERO);
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
-        let producer = Producer::builder(&names).build().await.expect("valid");
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
         producer.send(Message::json("PAID", &1)).await.expect("stored");
         producer.close().await;
-        let consumer = packets_consumer(&names, &FakeInboxDatabase::default()).start().await.expect("valid");
-        let admin = Admin::new(ClientOptions::new(&names)).expect("valid");
+        let consumer = packets_consumer(&namesrv, &FakeInboxDatabase::default()).start().await.expect("valid");
+        let admin = Admin::new(ClientOptions::new(&namesrv)).expect("valid");
         assert!(admin.message_by_offset_id(&id).await.is_err());
         let master = &admin.masters().await.expect("one")[0];
         let status = admin.inbox(master, "packets", consumer.client().id(), &id).await.expect("a response");

@@ -87,7 +87,7 @@ fn assert_is_typed_document(command: &str, stdout: &str) {
 fn each_command_prints_one_typed_document() {
     let operator = Operator::new();
     let mq = operator.up("--set brokerName=broker-a");
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     for command in [
         "topic create orders --queues 1",
         "group create packers",
@@ -96,18 +96,18 @@ fn each_command_prints_one_typed_document() {
         "message send orders now --key order-1",
         "message send orders later --key order-1 --delay 1h",
     ] {
-        operator.eventually_succeed(&format!("admin {command} -n {names}"));
+        operator.eventually_succeed(&format!("admin {command} -n {namesrv}"));
     }
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let producer = runtime.block_on(async {
-        let builder = Producer::builder(&names).group("shop").checker(async |_: TransactionCheck| Verdict::Unknown);
+        let builder = Producer::builder(&namesrv).group("shop").checker(async |_: TransactionCheck| Verdict::Unknown);
         let producer = builder.build().await.unwrap();
         producer.send_half(Message::new("orders", "open").key("order-1")).await.unwrap();
         producer
     });
 
     for command in ONLINE_COMMANDS {
-        assert_is_typed_document(command, &operator.eventually_succeed(&format!("{command} -n {names} --json")));
+        assert_is_typed_document(command, &operator.eventually_succeed(&format!("{command} -n {namesrv} --json")));
     }
     runtime.block_on(producer.close());
     assert!(mq.stop().success());

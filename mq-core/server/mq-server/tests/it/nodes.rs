@@ -253,12 +253,12 @@ fn status_gives_each_advice_once_when_the_controller_has_no_leader() {
     assert!(remarks.contains("no broker is registered") && remarks.contains("--replica ADDRESS"), "{remarks}");
 }
 
-mod several_names {
+mod several_brokers {
     use super::*;
 
     #[test]
     #[ignore = "slow"]
-    fn a_later_start_can_only_add_names() {
+    fn a_later_start_can_only_add_brokers() {
         let directory = tempfile::tempdir().unwrap();
         let two = LocalCluster::up_with(directory.path(), "--brokers=2");
         two.retry_until_success("topic create T");

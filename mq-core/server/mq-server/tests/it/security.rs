@@ -169,10 +169,10 @@ fn the_two_commands_of_the_error_start_a_secured_server() {
     assert!(banner_line(&mq, "certificate").contains("SHA-256 "));
     assert!(banner_line(&mq, "clients").contains(operator.path(SELF_SIGNED).to_str().unwrap()));
 
-    let names = mq.address("name server");
-    operator.eventually_succeed(&format!("admin topic create orders -n {names}"));
+    let namesrv = mq.address("name server");
+    operator.eventually_succeed(&format!("admin topic create orders -n {namesrv}"));
     operator.succeed(&format!("bench send --addr {} --topic orders --queues 1 --count 10", mq.broker()));
-    let error = Operator::new().fail(&format!("admin topic list -n {names}"));
+    let error = Operator::new().fail(&format!("admin topic list -n {namesrv}"));
     assert!(error.contains("MQ_ACCESS_KEY"), "{error}");
 }
 
@@ -284,12 +284,12 @@ fn a_local_replica_group_takes_over_the_users_of_its_directory() {
     let operator = Operator::new();
     operator.add_admin();
     let mq = operator.up("--nodes 3");
-    let names = banner_line(&mq, "name servers").to_owned();
+    let namesrv = banner_line(&mq, "name servers").to_owned();
     assert!(banner_line(&mq, "security").starts_with("authentication enforcing, TLS enforcing"));
-    operator.eventually_succeed(&format!("admin topic create orders -n {names}"));
-    operator.eventually_succeed(&format!("admin cluster verify -n {names}"));
+    operator.eventually_succeed(&format!("admin topic create orders -n {namesrv}"));
+    operator.eventually_succeed(&format!("admin cluster verify -n {namesrv}"));
     operator.eventually_succeed("acl allow admin Get Cluster:* --store @store");
-    assert!(Operator::new().fail(&format!("admin topic list -n {names}")).contains("not signed"));
+    assert!(Operator::new().fail(&format!("admin topic list -n {namesrv}")).contains("not signed"));
     assert!(mq.stop().success());
 
     assert!(operator.fail("user add shop --store @store").contains("holds a replica group"));

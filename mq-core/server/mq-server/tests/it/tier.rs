@@ -20,7 +20,7 @@ const SETTINGS: &str = "brokerName=broker-a\nmappedFileSizeCommitLog=65536\ntier
 
 struct TierFixture {
     mq: MqProcess,
-    names: String,
+    namesrv: String,
     conf: String,
     runtime: Runtime,
     directory: TempDir,
@@ -35,13 +35,13 @@ impl TierFixture {
         fs::write(&conf, format!("{SETTINGS}{paths}")).unwrap();
         let conf = conf.display().to_string();
         let mq = MqProcess::up(&store, &["-c", &conf]);
-        let names = mq.address("name server").to_string();
-        Self { mq, names, conf, runtime: Runtime::new().unwrap(), directory }
+        let namesrv = mq.address("name server").to_string();
+        Self { mq, namesrv, conf, runtime: Runtime::new().unwrap(), directory }
     }
 
     /// Runs a command that talks to the broker.
     fn run(&self, words: &str) -> (bool, String, String) {
-        run_mq(&words.split(' ').chain(["-n", self.names.as_str(), "--json"]).collect::<Vec<_>>())
+        run_mq(&words.split(' ').chain(["-n", self.namesrv.as_str(), "--json"]).collect::<Vec<_>>())
     }
 
     fn json(&self, words: &str) -> Value {
@@ -73,7 +73,7 @@ impl TierFixture {
     /// Sends a half message for each key, and ends it.
     fn transact(&self, verdicts: &[(&str, Verdict)]) {
         self.runtime.block_on(async {
-            let producer = Producer::builder(&self.names).group("order-service");
+            let producer = Producer::builder(&self.namesrv).group("order-service");
             let producer = producer.checker(async |_: TransactionCheck| Verdict::Unknown).build().await.unwrap();
             for &(key, verdict) in verdicts {
                 let message = Message::new("ORDER_PAID", "{}").key(key).check_after(Duration::from_secs(3600));
@@ -177,11 +177,11 @@ fn conflict_fails_the_status_until_a_confirmed_fork() {
     // An empty broker with the same name finds a bucket that is ahead of its log.
     assert!(fixture.mq.stop().success());
     fixture.mq = MqProcess::up(&fixture.directory.path().join("empty"), &["-c", &fixture.conf]);
-    fixture.names = fixture.mq.address("name server").to_string();
+    fixture.namesrv = fixture.mq.address("name server").to_string();
     eventually_blocking("a conflict", || matching(fixture.json("tier status"), |rows| rows[0]["state"] == "conflict"));
     assert!(!fixture.run("tier status").0);
 
-    let fork = |typed| run_mq_with_input(&["tier", "fork", "broker-a", "-n", &fixture.names], typed);
+    let fork = |typed| run_mq_with_input(&["tier", "fork", "broker-a", "-n", &fixture.namesrv], typed);
     let (success, _, error) = fork("yes");
     assert!(!success && error.contains("After a fork") && error.contains("nothing was done"), "{error}");
     let (success, _, error) = fork("broker-a");
@@ -198,7 +198,7 @@ fn retention_of_a_topic_is_set_and_reset() {
         assert!(output.contains(&format!("retention: {shown}")), "{output}");
         assert_eq!(fixture.json("admin topic status ORDERS")[0]["retention_hours"].as_u64(), expected);
         let configs = fixture.runtime.block_on(async {
-            Admin::new(ClientOptions::new(&fixture.names)).unwrap().topic_configs("ORDERS").await.unwrap()
+            Admin::new(ClientOptions::new(&fixture.namesrv)).unwrap().topic_configs("ORDERS").await.unwrap()
         });
         assert_eq!(TopicSettings::retention_hours(&configs[0].1), expected);
     }
@@ -206,17 +206,17 @@ fn retention_of_a_topic_is_set_and_reset() {
 }
 
 #[test]
-fn narrow_status_shows_the_history() {
+fn narrow_status_shows_the_branch() {
     let fixture = TierFixture::start();
     WireClient::connect(fixture.mq.broker()).send("ORDERS", "first");
     fixture.wait_uploaded();
     let status = fixture.json("tier status");
-    let output = render_at_width(120, &["tier", "status", "-n", &fixture.names]);
-    assert!(output.contains(status[0]["history"].as_str().unwrap()), "{output}");
+    let output = render_at_width(120, &["tier", "status", "-n", &fixture.namesrv]);
+    assert!(output.contains(status[0]["branch"].as_str().unwrap()), "{output}");
 }
 
 #[test]
-fn doctor_warns_of_an_empty_master_whose_archive_has_a_history() {
+fn doctor_warns_of_an_empty_master_whose_archive_has_a_branch() {
     let fixture = TierFixture::start();
     WireClient::connect(fixture.mq.broker()).send("ORDERS", "first");
     fixture.wait_uploaded();

@@ -20,7 +20,7 @@ const ONE_HOUR: Duration = Duration::from_secs(3600);
 
 struct TxnFixture {
     mq: MqProcess,
-    names: String,
+    namesrv: String,
     http: SocketAddr,
     runtime: tokio::runtime::Runtime,
     producer: Option<Producer>,
@@ -37,16 +37,17 @@ impl TxnFixture {
         );
         std::fs::write(&conf, settings).expect("written");
         let mq = MqProcess::up(&directory.join("store"), &["-c", conf.to_str().expect("plain")]);
-        let names = mq.address("name server").to_string();
+        let namesrv = mq.address("name server").to_string();
         let url =
             mq.stdout_lines.iter().find_map(|line| line.strip_prefix("metrics      http://")).expect("it says where");
         let http = url.trim_end_matches("/metrics").parse().expect("an address");
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         let producer = runtime.block_on(async {
-            let producer = Producer::builder(&names).group(GROUP).checker(async |_: TransactionCheck| Verdict::Unknown);
+            let producer =
+                Producer::builder(&namesrv).group(GROUP).checker(async |_: TransactionCheck| Verdict::Unknown);
             producer.build().await.expect("valid")
         });
-        Self { mq, names, http, runtime, producer: Some(producer) }
+        Self { mq, namesrv, http, runtime, producer: Some(producer) }
     }
 
     /// Sends a half message. With `delays_check`, it is not checked until an operator requests that.
@@ -66,7 +67,7 @@ impl TxnFixture {
     }
 
     fn arguments<'a>(&'a self, words: &'a str) -> Vec<&'a str> {
-        let mut arguments = vec!["admin", "--namesrv", &self.names, "--json", "txn"];
+        let mut arguments = vec!["admin", "--namesrv", &self.namesrv, "--json", "txn"];
         arguments.extend(words.split(' '));
         arguments
     }
@@ -107,7 +108,7 @@ impl TxnFixture {
     /// Sends request 7007.
     fn resume_page(&self, confirm: &str, limit: usize) -> Result<TxnResumeAllResult, ClientError> {
         self.runtime.block_on(async {
-            let admin = Admin::new(ClientOptions::new(self.names.clone())).expect("valid");
+            let admin = Admin::new(ClientOptions::new(self.namesrv.clone())).expect("valid");
             let master = admin.masters().await?.remove(0);
             let action = TxnResumeAllRequest {
                 confirm: confirm.into(),
@@ -293,9 +294,9 @@ fn parked_half_message_is_checked_again_when_resumed() {
     let (resume, commit) = ("resume", "resolve commit");
     assert_eq!(actions, [resume, resume, resume, resume, resume, resume, commit, commit, commit, commit]);
     assert!(lines.iter().all(|(_, transaction, _)| *transaction == id), "{lines:?}");
-    let names = fixture.names.clone();
+    let namesrv = fixture.namesrv.clone();
     let found = fixture.runtime.block_on(async {
-        let admin = Admin::new(ClientOptions::new(names)).expect("valid");
+        let admin = Admin::new(ClientOptions::new(namesrv)).expect("valid");
         admin.messages_by_key("ORDER_PAID", "order-2", false).await.expect("a response").len()
     });
     assert_eq!(found, 1, "it is visible once");

@@ -84,9 +84,9 @@ fn an_unreachable_cluster_never_leads_to_a_local_file() {
 fn the_first_user_of_an_open_server_asks_for_a_restart() {
     let operator = Operator::new();
     let mq = operator.up("");
-    let names = mq.address("name server").to_string();
+    let namesrv = mq.address("name server").to_string();
     for line in ["user add shop", "user add billing --store @store"] {
-        let (success, _, error) = operator.run_with(line, &[("NAMESRV_ADDR", names.as_str())]);
+        let (success, _, error) = operator.run_with(line, &[("NAMESRV_ADDR", namesrv.as_str())]);
         assert!(success && error.contains("only after a restart"), "{line}: {error}");
     }
 }
@@ -102,8 +102,8 @@ fn a_secret_from_stdin_is_used_and_not_printed() {
     operator.succeed("acl allow shop All * --store @store");
     let mq = operator.up("");
     fs::write(operator.path("secret"), "chosen by hand\n").unwrap();
-    let names = mq.address("name server");
-    operator.eventually_succeed(&format!("admin topic list -n {names} --access-key shop --secret-key-file @secret"));
+    let namesrv = mq.address("name server");
+    operator.eventually_succeed(&format!("admin topic list -n {namesrv} --access-key shop --secret-key-file @secret"));
 }
 
 #[test]
@@ -214,10 +214,10 @@ fn user_who_is_denied_pub_on_a_topic_still_reads_it() {
     operator.succeed("acl allow shop Pub,Sub Topic:* Group:* --store @store");
     operator.succeed("acl deny shop Pub Topic:orders --store @store");
     let mq = operator.up("");
-    let names = mq.address("name server");
-    operator.eventually_succeed(&format!("admin topic create orders -n {names}"));
-    operator.succeed(&format!("admin message send orders hello -n {names}"));
-    let read = format!("admin message read orders -n {names} --access-key shop --secret-key-file @secret");
+    let namesrv = mq.address("name server");
+    operator.eventually_succeed(&format!("admin topic create orders -n {namesrv}"));
+    operator.succeed(&format!("admin message send orders hello -n {namesrv}"));
+    let read = format!("admin message read orders -n {namesrv} --access-key shop --secret-key-file @secret");
     assert!(operator.succeed(&read).contains("hello"));
 }
 

@@ -1,5 +1,5 @@
 //! The file operations that the store needs, as a trait, with three implementations: real files, memory, and a memory
-//! that loses unsynced data. The last two need the feature `testing`. Knows nothing of logs, queues or records.
+//! that loses unsynced data. The last two need the feature `testing`.
 //!
 //! Paths are relative to the store's root and use `/`.
 

@@ -1,5 +1,4 @@
-//! Chooses which unsynced changes survive a simulated power cut. It has no state, and knows nothing of faults or open
-//! files.
+//! Chooses which unsynced changes survive a simulated power cut. It has no state.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -9,8 +9,7 @@
 //! ```
 //!
 //! An entry lies in one sector. Zeros mean that its range has no checksum yet. The entry's own checksum includes its
-//! place, so that neither a swapped sector nor another segment's file can report damage in correct bytes. Knows no
-//! records.
+//! place, so that neither a swapped sector nor another segment's file can report damage in correct bytes.
 
 use std::io;
 use std::ops::Range;

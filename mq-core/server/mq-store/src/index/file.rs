@@ -1,4 +1,4 @@
-//! One index file: its layout and how to read it. Does not know what the keys mean, nor anything of the log.
+//! One index file: its layout and how to read it.
 //!
 //! ```text
 //! 0 begin time i64    16 begin offset u64    32 used slots u32     40 slots: the newest entry of each, u32

@@ -1,5 +1,4 @@
-//! Consume queues: the log offsets of each queue's messages, in queue order. They are derived from the log. Knows
-//! neither the layout of records nor when they are durable.
+//! Consume queues: the log offsets of each queue's messages, in queue order. They are derived from the log.
 
 mod consume_queue;
 mod entry;

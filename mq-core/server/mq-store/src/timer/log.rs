@@ -1,4 +1,4 @@
-//! The files of the timer log: contiguous, of equal length, sparse. Knows entries, not slots.
+//! The files of the timer log: contiguous, of equal length, sparse.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

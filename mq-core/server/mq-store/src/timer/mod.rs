@@ -1,8 +1,8 @@
 //! Timers: which stored messages wait for which second. A wheel of slots points into a log of entries, in Apache
 //! RocketMQ's layout.
 //!
-//! Knows times, positions and log offsets. The broker knows the messages and delivers them. No part of a message is
-//! kept in memory: an entry takes 52 bytes on disk, a slot 32.
+//! This module stores times, positions and log offsets. The broker reads the messages and delivers them. No part of a
+//! message is kept in memory: an entry takes 52 bytes on disk, a slot 32.
 //!
 //! ```text
 //! timerlog/ entry (52 bytes)            timerwheel slot (32 bytes)      config/timercheck (one sector of 4,096 bytes)

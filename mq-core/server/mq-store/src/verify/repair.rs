@@ -1,4 +1,4 @@
-//! Repairs the log of a stopped store with bytes from another copy of it. It does not know where these bytes come from.
+//! Repairs the log of a stopped store with bytes from another copy of it. The caller provides these bytes.
 //! It also reads such bytes for another copy, whether the store is open or closed.
 //!
 //! A range is written only if the new bytes match this store's own checksum of it. So a write never makes a correct

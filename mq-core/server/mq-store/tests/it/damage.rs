@@ -1,4 +1,4 @@
-//! R4: flips bits, truncates files, and zeroes or swaps blocks in every kind of file. The scrub or the start has to
+//! Flips bits, truncates files, and zeroes or swaps blocks in every kind of file. The scrub or the start has to
 //! find the damage, or the store's contents are unchanged.
 
 mod timers;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 
 use super::codec::{DecodeError, Decoder, TRUNCATED, ensure, put_numbers, u32_at};
-use super::names::LogObject;
+use super::object_keys::LogObject;
 use super::seal::Section;
 
 const MAGIC: &[u8; 4] = b"CBP1";
@@ -220,12 +220,12 @@ pub(crate) fn locate(suffix: &[u8], size: u64) -> Result<Section, DecodeError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::names::{HistoryId, ObjectKind};
+    use super::super::object_keys::{BranchId, ObjectKind};
     use super::*;
 
     #[test]
     fn arbitrary_bytes_never_make_a_directory_with_wrong_indexes() {
-        let part = LogObject::parse(HistoryId { generation: 1, tag: 1 }, ObjectKind::Part, "0-99-0-5", 500).unwrap();
+        let part = LogObject::parse(BranchId { generation: 1, tag: 1 }, ObjectKind::Part, "0-99-0-5", 500).unwrap();
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..50_000 {
             let mut byte = || if random.u8(..) < 16 { random.u8(..) } else { random.u8(..3) };

@@ -4,7 +4,7 @@ pub(crate) mod codec;
 pub(crate) mod cut;
 pub(crate) mod directory;
 pub(crate) mod key_index;
-pub(crate) mod names;
+pub(crate) mod object_keys;
 pub(crate) mod part;
 pub(crate) mod queue_table;
 pub(crate) mod records;

@@ -8,7 +8,7 @@ use mq_store::has_entry;
 use super::codec::{DecodeError, Decoder, TRUNCATED, ensure, put_numbers};
 use super::directory::{self, BlockEntry, Directory, MAX_DIRECTORY_BYTES, Run};
 use super::key_index::{KeyIndexBuilder, MAX_INDEX_BYTES};
-use super::names::{LogDigest, LogObject};
+use super::object_keys::{LogDigest, LogObject};
 use super::queue_table::{QueueRecords, QueueTable};
 use super::records::Records;
 use super::seal::{EncryptionKeys, ObjectEncoder, SectionDecoder};

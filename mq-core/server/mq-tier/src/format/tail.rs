@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::codec::{DecodeError, TRUNCATED, ensure};
-use super::names::{LogDigest, LogObject};
+use super::object_keys::{LogDigest, LogObject};
 use super::seal::{EncryptionKeys, ObjectEncoder, SectionDecoder};
 
 const SECTION_BYTES: usize = 1 << 20;

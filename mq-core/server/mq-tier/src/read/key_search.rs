@@ -11,7 +11,7 @@ use mq_store::{QueryKeyKind, TimeWindow, has_entry};
 use super::{ArchiveView, detached};
 use crate::error::TierError;
 use crate::format::key_index::{self, CandidateBlocks, KeyHash};
-use crate::format::names::LogObject;
+use crate::format::object_keys::LogObject;
 use crate::format::records::Records;
 use crate::options::ArchivedRecord;
 use crate::remote::key_files::KeyIndexFiles;
@@ -65,12 +65,12 @@ impl ArchiveView {
 
     /// Returns the end of the last part that may have a match.
     async fn search_end(&self, query: &KeyQuery<'_>) -> Result<LogOffset, TierError> {
-        let catalog = &self.catalog;
-        let below = query.below.min(catalog.end());
+        let part_index = &self.part_index;
+        let below = query.below.min(part_index.end());
         let is_newer = |part: LogObject| std::future::ready(Ok(part.newest > query.window.to));
-        let last = match catalog.search(catalog.start()..below, is_newer).await?.found {
+        let last = match part_index.search(part_index.start()..below, is_newer).await?.found {
             Some(newer) => Some(newer),
-            None => catalog.part_from(LogOffset(below.0.saturating_sub(1)), below).await?,
+            None => part_index.part_from(LogOffset(below.0.saturating_sub(1)), below).await?,
         };
         Ok(last.map_or(below, |last| last.log.end))
     }
@@ -80,10 +80,10 @@ impl ArchiveView {
     async fn batch_before(&self, mut end: LogOffset, window: TimeWindow) -> Result<Vec<LogObject>, TierError> {
         let mut parts = Vec::new();
         while parts.len() < BATCH_PARTS {
-            let part = self.catalog.part_before(end).await?;
-            if let Some(missing) = self.catalog.missing(part.map_or(LogOffset::ZERO, |part| part.log.end)..end) {
-                let is_in_window = match self.catalog.part_from(end, end.plus(1)).await? {
-                    Some(next) => self.catalog.cache.directory(next).await?.oldest >= window.from,
+            let part = self.part_index.part_before(end).await?;
+            if let Some(missing) = self.part_index.missing(part.map_or(LogOffset::ZERO, |part| part.log.end)..end) {
+                let is_in_window = match self.part_index.part_from(end, end.plus(1)).await? {
+                    Some(next) => self.part_index.cache.directory(next).await?.oldest >= window.from,
                     None => true,
                 };
                 return if parts.is_empty() && is_in_window { Err(missing) } else { Ok(parts) };
@@ -102,7 +102,7 @@ impl ArchiveView {
         files: &Arc<KeyIndexFiles>,
         fetched: &mut FetchTotals,
     ) -> Result<Vec<(LogObject, CandidateBlocks)>, TierError> {
-        let cache = &self.catalog.cache;
+        let cache = &self.part_index.cache;
         let local = files.clone();
         let look_up = move || parts.into_iter().map(|part| (part, local.lookup(part.log, hash))).collect::<Vec<_>>();
         let cached = run_blocking(look_up).await;
@@ -135,7 +135,7 @@ impl ArchiveView {
         candidates: &CandidateBlocks,
         query: &KeyQuery<'_>,
     ) -> Result<Vec<ArchivedRecord>, TierError> {
-        let cache = &self.catalog.cache;
+        let cache = &self.part_index.cache;
         let directory = &cache.directory(part).await?;
         let mut blocks = directory.blocks_of(query.topic);
         blocks.retain(|block| candidates.contains(*block));

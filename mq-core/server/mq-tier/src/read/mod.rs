@@ -14,10 +14,10 @@ pub(crate) use read_ahead::ReadAhead;
 
 use crate::error::TierError;
 use crate::format::directory::Directory;
-use crate::format::names::LogObject;
+use crate::format::object_keys::LogObject;
 use crate::format::part::block_at;
 use crate::options::ArchivedRecord;
-use crate::remote::catalog::Catalog;
+use crate::remote::part_index::PartIndex;
 
 /// A part with its directory.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub(crate) struct OpenPart {
 
 /// The parts that a node has accepted as those of its log.
 pub(crate) struct ArchiveView {
-    pub(crate) catalog: Catalog,
+    pub(crate) part_index: PartIndex,
     /// `None` if there is no part, or the oldest one is missing or damaged.
     pub(crate) oldest: Option<OpenPart>,
     pub(crate) newest: Option<OpenPart>,
@@ -37,7 +37,7 @@ pub(crate) struct ArchiveView {
 impl ArchiveView {
     pub(crate) fn queue_bounds(&self, topic: &str, id: QueueId) -> Option<QueueBounds> {
         let queue =
-            self.newest.as_ref()?.directory.queue(topic, id).filter(|it| it.last_part >= self.catalog.expired)?;
+            self.newest.as_ref()?.directory.queue(topic, id).filter(|it| it.last_part >= self.part_index.expired)?;
         let oldest = self.oldest.as_ref().filter(|oldest| queue.first_part < oldest.part.log.start);
         let unexpired = oldest.and_then(|OpenPart { directory, .. }| {
             let then = directory.queue(topic, id)?;
@@ -48,14 +48,14 @@ impl ArchiveView {
     }
 
     pub(crate) async fn read_at(&self, at: LogOffset) -> Result<Option<ArchivedRecord>, TierError> {
-        let Catalog { cache, .. } = &self.catalog;
-        if !(self.catalog.start()..self.catalog.end()).contains(&at) {
+        let PartIndex { cache, .. } = &self.part_index;
+        if !(self.part_index.start()..self.part_index.end()).contains(&at) {
             return Ok(None);
         }
-        let Some(part) = self.catalog.part_from(at, at.plus(1)).await? else {
-            let from = self.catalog.part_before(at).await?.map_or(self.catalog.start(), |before| before.log.end);
-            let is_gap = self.catalog.manifest.skip_gap(at) > at;
-            return if is_gap { Ok(None) } else { self.catalog.missing(from..at.plus(1)).map_or(Ok(None), Err) };
+        let Some(part) = self.part_index.part_from(at, at.plus(1)).await? else {
+            let from = self.part_index.part_before(at).await?.map_or(self.part_index.start(), |before| before.log.end);
+            let is_gap = self.part_index.manifest.skip_gap(at) > at;
+            return if is_gap { Ok(None) } else { self.part_index.missing(from..at.plus(1)).map_or(Ok(None), Err) };
         };
         let directory = cache.directory(part).await?;
         let block = block_at(&cache.positions(part, &directory).await?, part.log.start, at);
@@ -67,13 +67,13 @@ impl ArchiveView {
     }
 
     pub(crate) async fn queue_ends_before(&self, time: UnixMillis) -> Result<Vec<QueueEnd>, TierError> {
-        let catalog = &self.catalog;
+        let part_index = &self.part_index;
         let is_newer = |part: LogObject| std::future::ready(Ok(part.newest >= time));
-        let newer = catalog.search(catalog.start()..catalog.end(), is_newer).await?.found;
-        let Some(part) = catalog.part_before(newer.map_or(catalog.end(), |newer| newer.log.start)).await? else {
+        let newer = part_index.search(part_index.start()..part_index.end(), is_newer).await?.found;
+        let Some(part) = part_index.part_before(newer.map_or(part_index.end(), |newer| newer.log.start)).await? else {
             return Ok(Vec::new());
         };
-        let directory = catalog.cache.directory(part).await?;
+        let directory = part_index.cache.directory(part).await?;
         Ok(directory.queues.iter().map(|queue| (queue.topic.to_string(), queue.id, queue.end)).collect())
     }
 }

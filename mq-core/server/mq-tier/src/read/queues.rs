@@ -54,12 +54,12 @@ impl ArchiveView {
         let Position { topic, queue, offset, time } = position;
         let summary = self.newest.as_ref().and_then(|newest| newest.directory.queue(topic, queue));
         let Some(summary) = summary.filter(|summary| summary.newest >= time) else { return Ok(None) };
-        let cache = &self.catalog.cache;
+        let cache = &self.part_index.cache;
         let has_reached = |part| async move {
             let directory = cache.directory(part).await?;
             Ok(directory.queue(topic, queue).is_some_and(|then| then.end > offset && then.newest >= time))
         };
-        let search = self.catalog.search(summary.first_part..summary.last_part.plus(1), has_reached).await?;
+        let search = self.part_index.search(summary.first_part..summary.last_part.plus(1), has_reached).await?;
         let Some(part) = search.found else { return search.damage.map_or(Ok(None), Err) };
         let directory = cache.directory(part).await?;
         let runs = directory.runs(topic, queue);
@@ -74,7 +74,7 @@ impl ArchiveView {
 
     /// Returns the records of a run from `from` on.
     async fn records(&self, open: &OpenPart, run: Run, from: QueueOffset) -> Result<Vec<ArchivedRecord>, TierError> {
-        let cache = &self.catalog.cache;
+        let cache = &self.part_index.cache;
         let block = cache.block(open.part, &open.directory, run.block).await?;
         let records = block.records.get(run.skip as usize..run.skip as usize + run.count as usize);
         let wrong = || cache.bucket.undecodable(&open.part.key(), DecodeError::Corrupt("a block lacks its records"));

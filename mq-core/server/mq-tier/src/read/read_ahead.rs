@@ -84,12 +84,12 @@ struct Prefetch {
 impl Prefetch {
     /// Ignores errors, because the reader meets them itself.
     async fn run(&self, first: OpenPart) {
-        let catalog = &self.view.catalog;
-        let cache = &catalog.cache;
+        let part_index = &self.view.part_index;
+        let cache = &part_index.cache;
         let summary = self.view.newest.as_ref().and_then(|newest| newest.directory.queue(&self.topic, self.queue));
         let Some(until) = summary.map(|summary| summary.last_part.plus(1)) else { return };
         let next_part = |at| async move {
-            let part = catalog.part_from(at, until).await.ok()??;
+            let part = part_index.part_from(at, until).await.ok()??;
             Some((part, part.log.end))
         };
         let open = |part| async move { Some(OpenPart { part, directory: cache.directory(part).await.ok()? }) };

@@ -1,4 +1,4 @@
-//! The requests that the tier makes: put, get, list and delete, each with a timeout. It knows no formats.
+//! The requests that the tier makes: put, get, list and delete, each with a timeout.
 
 use std::fmt;
 use std::ops::Range;

@@ -12,14 +12,14 @@ use mq_protocol::ids::LogOffset;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::bucket::Bucket;
+use crate::branch::{Span, without_overlaps};
 use crate::error::TierError;
 use crate::format::codec::DecodeError;
 use crate::format::directory::Directory;
 use crate::format::key_index::MAX_INDEX_BYTES;
-use crate::format::names::{FOLDER_BYTES, HistoryId, LogObject};
+use crate::format::object_keys::{BranchId, FOLDER_BYTES, LogObject};
 use crate::format::records::Records;
 use crate::format::seal::Section;
-use crate::history::{Span, without_overlaps};
 use crate::options::ArchivedRecord;
 
 /// How many fetches run at once. A long section counts as several, which limits their memory.
@@ -58,8 +58,8 @@ impl Block {
 
 pub(crate) struct CachedBucket {
     pub(crate) bucket: Bucket,
-    /// The key is a history, a folder, and the log offset up to which the listing is complete.
-    listings: Cache<(HistoryId, u64, LogOffset), Arc<[LogObject]>>,
+    /// The key is a branch, a folder, and the log offset up to which the listing is complete.
+    listings: Cache<(BranchId, u64, LogOffset), Arc<[LogObject]>>,
     directories: Cache<LogObject, Arc<Directory>>,
     /// The key is a part and the position of a section.
     blocks: Cache<(LogObject, u64), Arc<Block>>,
@@ -127,12 +127,12 @@ impl CachedBucket {
         complete: LogOffset,
     ) -> Result<Arc<[LogObject]>, TierError> {
         let complete = complete.min(span.end).min(LogOffset((folder + 1).saturating_mul(FOLDER_BYTES)));
-        let key = (span.history, folder, complete);
+        let key = (span.branch, folder, complete);
         if let Some(parts) = self.listings.get(&key).await {
             return Ok(parts);
         }
         let fetch = async {
-            let mut parts = self.bucket.parts(span.history, folder).await?;
+            let mut parts = self.bucket.parts(span.branch, folder).await?;
             parts.retain(|part| span.contains(part) && part.log.start < complete);
             Ok(without_overlaps(&parts).into())
         };

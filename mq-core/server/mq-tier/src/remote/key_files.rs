@@ -11,7 +11,7 @@ use mq_store::backend::FileAllocationMode;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::format::key_index::{self, CandidateBlocks, KeyHash};
-use crate::format::names::LogDigest;
+use crate::format::object_keys::LogDigest;
 
 const DIRECTORY: &str = "checkback/tier/footers";
 /// Limits the memory of the list of files to about 4 MiB.

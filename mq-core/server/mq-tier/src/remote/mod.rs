@@ -2,10 +2,10 @@
 
 pub(crate) mod bucket;
 pub(crate) mod cache;
-pub(crate) mod catalog;
 pub(crate) mod client;
 pub(crate) mod key_files;
 pub(crate) mod location;
 #[cfg(feature = "object-store")]
 mod object_store_client;
 pub(crate) mod objects;
+pub(crate) mod part_index;

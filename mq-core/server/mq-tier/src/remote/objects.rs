@@ -5,13 +5,13 @@ use mq_process::run_blocking;
 use mq_protocol::ids::LogOffset;
 
 use super::bucket::Bucket;
+use crate::branch::Manifest;
 use crate::error::TierError;
 use crate::format::codec::{DecodeError, TRUNCATED};
 use crate::format::directory::{self, Directory, MAX_DIRECTORY_BYTES};
-use crate::format::names::{HistoryId, LogObject, MANIFESTS, ObjectKind};
+use crate::format::object_keys::{BranchId, LogObject, MANIFESTS, ObjectKind};
 use crate::format::seal::{ObjectEncoder, Section, SectionDecoder};
 use crate::format::{part, tail};
-use crate::history::Manifest;
 
 /// A section up to this size is decoded on the runtime's thread, in less than a millisecond. On the blocking pool, each
 /// of many threads would keep allocator pages of its own for the cached blocks.
@@ -22,23 +22,23 @@ const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
 /// A manifest, as a listing shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ListedHistory {
-    pub(crate) id: HistoryId,
+pub(crate) struct ListedBranch {
+    pub(crate) id: BranchId,
     size: u64,
 }
 
 impl Bucket {
-    /// Lists the histories, the newest last.
-    pub(crate) async fn histories(&self) -> Result<Vec<ListedHistory>, TierError> {
-        self.list(MANIFESTS, |name, size| Some(ListedHistory { id: HistoryId::parse(name)?, size })).await
+    /// Lists the branches, the newest last.
+    pub(crate) async fn branches(&self) -> Result<Vec<ListedBranch>, TierError> {
+        self.list(MANIFESTS, |name, size| Some(ListedBranch { id: BranchId::parse(name)?, size })).await
     }
 
-    pub(crate) async fn manifest(&self, history: ListedHistory) -> Result<Manifest, TierError> {
-        let key = history.id.manifest();
-        let sealed = self.get(&key, history.size, 0..history.size.min(MAX_MANIFEST_BYTES)).await?;
+    pub(crate) async fn manifest(&self, branch: ListedBranch) -> Result<Manifest, TierError> {
+        let key = branch.id.manifest();
+        let sealed = self.get(&key, branch.size, 0..branch.size.min(MAX_MANIFEST_BYTES)).await?;
         let json = SectionDecoder::new(self.keys(), key.clone()).open(0, &sealed, MAX_MANIFEST_BYTES);
         let json = json.map_err(|error| self.undecodable(&key, error))?;
-        let manifest = serde_json::from_slice::<Manifest>(&json).ok().filter(|manifest| manifest.is_valid(history.id));
+        let manifest = serde_json::from_slice::<Manifest>(&json).ok().filter(|manifest| manifest.is_valid(branch.id));
         manifest.ok_or_else(|| self.undecodable(&key, DecodeError::Corrupt("it is not a manifest of this release")))
     }
 
@@ -47,8 +47,8 @@ impl Bucket {
         self.put_section(manifest.id().manifest(), &json).await
     }
 
-    pub(crate) async fn put_marker(&self, history: HistoryId, end: LogOffset) -> Result<(), TierError> {
-        self.put_section(history.marker(end), &[]).await
+    pub(crate) async fn put_marker(&self, branch: BranchId, end: LogOffset) -> Result<(), TierError> {
+        self.put_section(branch.marker(end), &[]).await
     }
 
     async fn put_section(&self, key: String, raw: &[u8]) -> Result<(), TierError> {
@@ -57,25 +57,25 @@ impl Bucket {
         self.put(&key, encoder.finish().1).await
     }
 
-    pub(crate) async fn markers(&self, history: HistoryId) -> Result<Vec<LogOffset>, TierError> {
-        self.list(&history.markers(), |name, _| name.parse().ok()).await
+    pub(crate) async fn markers(&self, branch: BranchId) -> Result<Vec<LogOffset>, TierError> {
+        self.list(&branch.markers(), |name, _| name.parse().ok()).await
     }
 
-    /// The offset below which a history has expired.
-    pub(crate) async fn expired(&self, history: HistoryId) -> Result<LogOffset, TierError> {
-        Ok(self.markers(history).await?.pop().unwrap_or_default())
+    /// The offset below which a branch has expired.
+    pub(crate) async fn expired(&self, branch: BranchId) -> Result<LogOffset, TierError> {
+        Ok(self.markers(branch).await?.pop().unwrap_or_default())
     }
 
-    pub(crate) async fn folders(&self, history: HistoryId) -> Result<Vec<u64>, TierError> {
-        self.directories(&history.folders(), |name| name.parse().ok()).await
+    pub(crate) async fn folders(&self, branch: BranchId) -> Result<Vec<u64>, TierError> {
+        self.directories(&branch.folders(), |name| name.parse().ok()).await
     }
 
-    pub(crate) async fn parts(&self, history: HistoryId, folder: u64) -> Result<Vec<LogObject>, TierError> {
-        self.list(&history.folder(folder), |name, size| LogObject::parse(history, ObjectKind::Part, name, size)).await
+    pub(crate) async fn parts(&self, branch: BranchId, folder: u64) -> Result<Vec<LogObject>, TierError> {
+        self.list(&branch.folder(folder), |name, size| LogObject::parse(branch, ObjectKind::Part, name, size)).await
     }
 
-    pub(crate) async fn tails(&self, history: HistoryId) -> Result<Vec<LogObject>, TierError> {
-        self.list(&history.tails(), |name, size| LogObject::parse(history, ObjectKind::Tail, name, size)).await
+    pub(crate) async fn tails(&self, branch: BranchId) -> Result<Vec<LogObject>, TierError> {
+        self.list(&branch.tails(), |name, size| LogObject::parse(branch, ObjectKind::Tail, name, size)).await
     }
 
     /// Fetches a part's directory, in one request unless it is unusually long.

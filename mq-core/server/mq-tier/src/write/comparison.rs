@@ -1,4 +1,4 @@
-//! Compares the objects of one history with the local log.
+//! Compares the objects of one branch with the local log.
 
 use std::sync::Arc;
 
@@ -7,9 +7,9 @@ use mq_process::run_blocking;
 use mq_protocol::ids::LogOffset;
 
 use super::ArchiveContext;
+use crate::branch::{Manifest, first_overlap};
 use crate::error::TierError;
-use crate::format::names::{LogDigest, LogObject, ObjectKind, folder_of};
-use crate::history::{Manifest, first_overlap};
+use crate::format::object_keys::{LogDigest, LogObject, ObjectKind, folder_of};
 
 /// One comparison verifies this many parts, with this much log. The next step continues.
 const MAX_VERIFIED_PARTS: usize = 64;
@@ -49,11 +49,11 @@ impl VerifiedObjects {
     }
 }
 
-/// A listing of the objects of a history that concern the local log.
+/// A listing of the objects of a branch that concern the local log.
 pub(super) struct Survey {
     pub(super) manifest: Arc<Manifest>,
     pub(super) expired: LogOffset,
-    /// The start of the local log, or of the unexpired history if that is later.
+    /// The start of the local log, or of the unexpired branch if that is later.
     pub(super) floor: LogOffset,
     pub(super) committed: LogOffset,
     /// The parts from `floor` on.
@@ -71,7 +71,7 @@ impl Survey {
         for span in manifest.spans_in(min_local..context.store.end().max(min_local).plus(1)) {
             for folder in folder_of(span.start)..=folder_of(LogOffset(span.end.0 - 1)) {
                 let whole = manifest.span_from(span.start);
-                parts.extend(bucket.parts(span.history, folder).await?.into_iter().filter(|part| whole.contains(part)));
+                parts.extend(bucket.parts(span.branch, folder).await?.into_iter().filter(|part| whole.contains(part)));
             }
         }
         let expired = bucket.expired(manifest.id()).await?;

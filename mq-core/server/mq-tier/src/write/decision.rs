@@ -1,4 +1,4 @@
-//! Decides which history a node follows, what it does next, and what it may delete. Pure: the tables in `decision/`
+//! Decides which branch a node follows, what it does next, and what it may delete. Pure: the tables in `decision/`
 //! list its cases.
 
 use std::ops::Range;
@@ -11,87 +11,87 @@ use super::fork::ForkReason;
 use super::pin::Pin;
 use super::refresh::BucketState;
 use crate::error::TierError;
-use crate::format::names::{HistoryId, LogObject};
+use crate::format::object_keys::{BranchId, LogObject};
 use crate::options::ArchiveRole;
 
-/// What a node may do with the history that it finds. Only `Writable` lets it upload or delete anything.
+/// What a node may do with the branch that it finds. Only `Writable` lets it upload or delete anything.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Access {
     Writable,
-    /// Either a newer history may still prove to match the local log, or the log was restored and is not forked yet.
+    /// Either a newer branch may still prove to match the local log, or the log was restored and is not forked yet.
     ReadOnly,
     /// An object contradicts the log.
     Conflict(TierError),
-    /// This newer history has nothing in common with the log.
-    Unrelated(HistoryId),
-    /// The bucket lacks this history, which the node or its master has followed.
-    Missing(HistoryId),
+    /// This newer branch has nothing in common with the log.
+    Unrelated(BranchId),
+    /// The bucket lacks this branch, which the node or its master has followed.
+    Missing(BranchId),
 }
 
 #[derive(Debug)]
-pub(super) enum HistoryAction {
+pub(super) enum BranchAction {
     Skip,
-    /// Read from this history if the search finds none to follow.
+    /// Read from this branch if the search finds none to follow.
     KeepAsFallback,
     Follow,
     PinAndFollow,
 }
 
-/// The search for this log's history, from the newest one back to the pinned one. It begins with [`Access::Writable`].
-pub(super) struct HistorySearch {
+/// The search for this log's branch, from the newest one back to the pinned one. It begins with [`Access::Writable`].
+pub(super) struct BranchSearch {
     pub(super) role: ArchiveRole,
     pub(super) pin: Option<Pin>,
-    /// The history that a master of this log has followed.
-    pub(super) expected: Option<HistoryId>,
+    /// The branch that a master of this log has followed.
+    pub(super) expected: Option<BranchId>,
     pub(super) access: Access,
 }
 
-impl HistorySearch {
-    pub(super) fn on_compared(&mut self, survey: &Survey, comparison: &Comparison) -> HistoryAction {
+impl BranchSearch {
+    pub(super) fn on_compared(&mut self, survey: &Survey, comparison: &Comparison) -> BranchAction {
         let own = survey.manifest.own;
         let (end, _) = survey.end();
-        // Only a leader that has committed up to the history's end can rule it out. Any other node may still find a
+        // Only a leader that has committed up to the branch's end can rule it out. Any other node may still find a
         // matching object as its log grows.
         let is_final = self.role == ArchiveRole::Leader && end <= survey.committed;
-        // Trust the former master's history without a matching object: all its uploads may predate the local log.
-        let is_inherited = is_final && self.expected == Some(own.history);
-        let has_equal = comparison.last_equal.is_some_and(|equal| equal.history == own.history);
+        // Trust the former master's branch without a matching object: all its uploads may predate the local log.
+        let is_inherited = is_final && self.expected == Some(own.branch);
+        let has_equal = comparison.last_equal.is_some_and(|equal| equal.branch == own.branch);
         let has_no_own_log = end <= own.start && (survey.floor..=survey.committed).contains(&own.start);
         let is_proven = comparison.conflict.is_none() && (is_inherited || has_equal || has_no_own_log);
         if let Some(conflict) = &comparison.conflict {
             self.restrict(Access::Conflict(conflict.clone()));
         }
-        if let Some(pin) = self.pin.filter(|pin| pin.history == own.history) {
-            let Some(restored_end) = pin.restored_end else { return HistoryAction::Follow };
+        if let Some(pin) = self.pin.filter(|pin| pin.branch == own.branch) {
+            let Some(restored_end) = pin.restored_end else { return BranchAction::Follow };
             // A restored log normally forks. But a restored slave may replicate from a master that continues the old
-            // history, which a matching object beyond the restored end proves.
+            // branch, which a matching object beyond the restored end proves.
             if is_proven && comparison.last_equal.is_some_and(|equal| equal.log.start > restored_end) {
-                return HistoryAction::PinAndFollow;
+                return BranchAction::PinAndFollow;
             }
             // The fork of a restored log resolves any conflict.
             self.access = Access::ReadOnly;
-            return HistoryAction::Follow;
+            return BranchAction::Follow;
         }
         if is_proven {
-            return HistoryAction::PinAndFollow;
+            return BranchAction::PinAndFollow;
         }
-        self.restrict(if is_final { Access::Unrelated(own.history) } else { Access::ReadOnly });
+        self.restrict(if is_final { Access::Unrelated(own.branch) } else { Access::ReadOnly });
         if self.pin.is_none() && comparison.last_equal.is_some() {
-            HistoryAction::KeepAsFallback
+            BranchAction::KeepAsFallback
         } else {
-            HistoryAction::Skip
+            BranchAction::Skip
         }
     }
 
-    /// Ends a search that has found no history to follow among the `listed` ones.
-    pub(super) fn on_exhausted(&mut self, mut listed: impl Iterator<Item = HistoryId>) {
+    /// Ends a search that has found no branch to follow among the `listed` ones.
+    pub(super) fn on_exhausted(&mut self, mut listed: impl Iterator<Item = BranchId>) {
         let unlisted = self.expected.filter(|expected| listed.all(|id| id != *expected));
-        if let Some(missing) = self.pin.map(|pin| pin.history).or(unlisted) {
+        if let Some(missing) = self.pin.map(|pin| pin.branch).or(unlisted) {
             self.access = Access::Missing(missing);
         }
     }
 
-    /// Sets the access, unless a conflict is already recorded. So the operator sees the conflict of the newest history.
+    /// Sets the access, unless a conflict is already recorded. So the operator sees the conflict of the newest branch.
     fn restrict(&mut self, access: Access) {
         if matches!(self.access, Access::Writable | Access::ReadOnly) {
             self.access = access;
@@ -162,9 +162,9 @@ pub(super) fn has_expired(part: &LogObject, age: Duration, retention: Duration, 
     age >= retention && part.log.end <= min_local
 }
 
-/// A history of a later generation is not abandoned: it may be a fork whose manifest is still to come.
-pub(super) fn is_abandoned(history: HistoryId, current: HistoryId) -> bool {
-    history != current && history.generation <= current.generation
+/// A branch of a later generation is not abandoned: it may be a fork whose manifest is still to come.
+pub(super) fn is_abandoned(branch: BranchId, current: BranchId) -> bool {
+    branch != current && branch.generation <= current.generation
 }
 
 #[cfg(test)]

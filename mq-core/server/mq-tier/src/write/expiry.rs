@@ -7,7 +7,7 @@ use mq_protocol::ids::{LogOffset, UnixMillis};
 use super::decision::{has_expired, is_abandoned};
 use super::{ArchiveContext, Writer};
 use crate::error::TierError;
-use crate::format::names::{HistoryId, LogObject, folder_of};
+use crate::format::object_keys::{BranchId, LogObject, folder_of};
 use crate::options::ArchiveRole;
 use crate::read::ArchiveView;
 
@@ -24,12 +24,12 @@ pub(crate) async fn plan_expiry(
     now: UnixMillis,
     retention: Retention<'_>,
 ) -> Result<Option<LogOffset>, TierError> {
-    let catalog = &view.catalog;
+    let part_index = &view.part_index;
     let min_local = context.store.min_local();
-    let mut end = catalog.expired;
+    let mut end = part_index.expired;
     for _ in 0..MAX_PLANNED_PARTS {
-        let Some(part) = catalog.part_from(end, min_local).await? else { break };
-        let follows_missing = catalog.missing(end..part.log.start).is_some();
+        let Some(part) = part_index.part_from(end, min_local).await? else { break };
+        let follows_missing = part_index.missing(end..part.log.start).is_some();
         let kept_for = longest_retention(view, part, follows_missing, retention).await?;
         let age = now.since(newest_time(view, part, now).await?);
         if !has_expired(&part, age, kept_for, min_local) {
@@ -37,7 +37,7 @@ pub(crate) async fn plan_expiry(
         }
         end = part.log.end;
     }
-    if end > catalog.expired {
+    if end > part_index.expired {
         return Ok(Some(end));
     }
     if context.progress.lock().swept < end && !expired_parts(view).await?.is_empty() {
@@ -51,7 +51,7 @@ pub(crate) async fn plan_expiry(
 async fn newest_time(view: &ArchiveView, part: LogObject, now: UnixMillis) -> Result<UnixMillis, TierError> {
     let mut last = part;
     while last.newest > now
-        && let Some(next) = view.catalog.part_from(last.log.end, view.catalog.end()).await?
+        && let Some(next) = view.part_index.part_from(last.log.end, view.part_index.end()).await?
     {
         last = next;
     }
@@ -65,7 +65,7 @@ async fn longest_retention(
     follows_missing: bool,
     retention: Retention<'_>,
 ) -> Result<Duration, TierError> {
-    let (directory, has_all) = match (view.catalog.cache.directory(part).await, &view.newest) {
+    let (directory, has_all) = match (view.part_index.cache.directory(part).await, &view.newest) {
         // A missing or damaged part may have any topic.
         (Ok(_), Some(newest)) if follows_missing => (newest.directory.clone(), true),
         (Ok(directory), _) => (directory, false),
@@ -80,11 +80,11 @@ async fn longest_retention(
 
 /// Returns the expired parts in the first folder that has some.
 async fn expired_parts(view: &ArchiveView) -> Result<Vec<LogObject>, TierError> {
-    let bucket = &view.catalog.cache.bucket;
-    for span in view.catalog.manifest.spans_in(LogOffset::ZERO..view.catalog.expired) {
+    let bucket = &view.part_index.cache.bucket;
+    for span in view.part_index.manifest.spans_in(LogOffset::ZERO..view.part_index.expired) {
         let folders = folder_of(span.start)..=folder_of(span.end);
-        for folder in bucket.folders(span.history).await?.into_iter().filter(|folder| folders.contains(folder)) {
-            let mut parts = bucket.parts(span.history, folder).await?;
+        for folder in bucket.folders(span.branch).await?.into_iter().filter(|folder| folders.contains(folder)) {
+            let mut parts = bucket.parts(span.branch, folder).await?;
             parts.retain(|part| span.contains(part));
             if !parts.is_empty() {
                 return Ok(parts);
@@ -96,12 +96,12 @@ async fn expired_parts(view: &ArchiveView) -> Result<Vec<LogObject>, TierError> 
 
 /// Every deletion of a part passes through here.
 async fn delete_parts(view: &ArchiveView, parts: &[LogObject]) -> Result<(), TierError> {
-    let catalog = &view.catalog;
+    let part_index = &view.part_index;
     for part in parts {
-        let is_in_history = catalog.manifest.spans().any(|span| span.contains(part));
-        assert!(!is_in_history || part.log.end <= catalog.expired, "a part stays until a marker covers it: {part:?}");
+        let is_in_branch = part_index.manifest.spans().any(|span| span.contains(part));
+        assert!(!is_in_branch || part.log.end <= part_index.expired, "a part stays until a marker covers it: {part:?}");
     }
-    catalog.cache.bucket.delete(parts.iter().map(LogObject::key).collect()).await
+    part_index.cache.bucket.delete(parts.iter().map(LogObject::key).collect()).await
 }
 
 impl Writer {
@@ -109,9 +109,9 @@ impl Writer {
         let context = self.context.clone();
         let bucket = context.bucket();
         let mut view = self.writable_view().await?.ok_or_else(|| bucket.not_ready())?;
-        let id = view.catalog.manifest.id();
+        let id = view.part_index.manifest.id();
         let min_local = context.store.min_local();
-        if let Some(last) = view.catalog.part_before(end.min(min_local)).await? {
+        if let Some(last) = view.part_index.part_before(end.min(min_local)).await? {
             assert!(
                 last.log.end <= end && last.log.end <= min_local,
                 "a young or local part does not expire: {last:?}"
@@ -119,7 +119,7 @@ impl Writer {
             self.mark_stale();
             bucket.put_marker(id, last.log.end).await?;
             self.refresh(ArchiveRole::Leader, false).await?;
-            view = self.state.view.clone().filter(|view| view.catalog.manifest.id() == id).unwrap_or(view);
+            view = self.state.view.clone().filter(|view| view.part_index.manifest.id() == id).unwrap_or(view);
         }
         let mut deleted = Vec::new();
         // A listing that still shows the deleted parts must not make this loop endless.
@@ -130,31 +130,32 @@ impl Writer {
             delete_parts(&view, &parts).await?;
             deleted = parts;
         }
-        let older = bucket.markers(id).await?.into_iter().filter(|marker| *marker < view.catalog.expired);
+        let older = bucket.markers(id).await?.into_iter().filter(|marker| *marker < view.part_index.expired);
         bucket.delete(older.map(|marker| id.marker(marker)).collect()).await?;
-        context.progress.lock().swept = view.catalog.expired;
+        context.progress.lock().swept = view.part_index.expired;
         Ok(())
     }
 
-    /// Deletes what the current history does not inherit from older ones, if it began before `before`.
+    /// Deletes what the current branch does not inherit from older ones, if it began before `before`.
     pub(crate) async fn delete_abandoned(&mut self, before: UnixMillis) -> Result<(), TierError> {
         let cleaned = self.cleaned;
-        let is_due =
-            |view: &ArchiveView| view.catalog.manifest.created < before && cleaned != Some(view.catalog.manifest.id());
+        let is_due = |view: &ArchiveView| {
+            view.part_index.manifest.created < before && cleaned != Some(view.part_index.manifest.id())
+        };
         if self.state.view.as_ref().is_some_and(|view| !is_due(view)) {
             return Ok(());
         }
         let Some(view) = self.writable_view().await?.filter(|view| is_due(view)) else { return Ok(()) };
         let bucket = self.context.bucket();
-        let manifest = &view.catalog.manifest;
+        let manifest = &view.part_index.manifest;
         let current = manifest.id();
-        // The manifests go first, so that no restore chooses a history that lacks objects.
-        let older = bucket.histories().await?.into_iter().filter(|history| history.id < current);
-        bucket.delete(older.map(|history| history.id.manifest()).collect()).await?;
-        let mut histories = bucket.directories("", HistoryId::parse).await?;
-        histories.retain(|id| is_abandoned(*id, current));
-        for id in histories {
-            assert_ne!(id, current, "the current history keeps its tails and markers");
+        // The manifests go first, so that no restore chooses a branch that lacks objects.
+        let older = bucket.branches().await?.into_iter().filter(|branch| branch.id < current);
+        bucket.delete(older.map(|branch| branch.id.manifest()).collect()).await?;
+        let mut branches = bucket.directories("", BranchId::parse).await?;
+        branches.retain(|id| is_abandoned(*id, current));
+        for id in branches {
+            assert_ne!(id, current, "the current branch keeps its tails and markers");
             for folder in bucket.folders(id).await? {
                 let mut parts = bucket.parts(id, folder).await?;
                 parts.retain(|part| !manifest.spans().any(|span| span.contains(part)));

@@ -1,6 +1,6 @@
-//! Begins a history: the first one, one after a gap, and one after a restore or a conflict.
+//! Begins a branch: the first one, one after a gap, and one after a restore or a conflict.
 //!
-//! The manifest is put last, when the new history has as much of this log as the old one. Until then a restore does
+//! The manifest is put last, when the new branch has as much of this log as the old one. Until then a restore does
 //! not see it, and no local segment is removed for it.
 
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use mq_protocol::ids::LogOffset;
 
 use super::Writer;
 use super::upload::UploadCursor;
+use crate::branch::{Manifest, Span};
 use crate::error::TierError;
 use crate::format::cut::PartLimits;
-use crate::format::names::{HistoryId, MAX_OBJECT_LOG_BYTES};
+use crate::format::object_keys::{BranchId, MAX_OBJECT_LOG_BYTES};
 use crate::format::seal::random;
-use crate::history::{Manifest, Span};
 use crate::options::ArchiveRole;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +25,13 @@ pub(super) enum ForkReason {
     Requested,
 }
 
-/// A history whose manifest is not in the bucket yet.
+/// A branch whose manifest is not in the bucket yet.
 pub(super) struct Draft {
     cursor: UploadCursor,
     /// The manifest is put when the log is uploaded up to here.
     goal: LogOffset,
-    /// The newest history when the draft began.
-    supersedes: Option<HistoryId>,
+    /// The newest branch when the draft began.
+    supersedes: Option<BranchId>,
 }
 
 impl Writer {
@@ -48,7 +48,7 @@ impl Writer {
             self.advance_draft().await?;
         }
         self.refresh(ArchiveRole::Leader, false).await?;
-        let is_pinned = self.context.pin.get().map(|pin| pin.history) == id;
+        let is_pinned = self.context.pin.get().map(|pin| pin.branch) == id;
         self.state
             .conflict
             .clone()
@@ -61,10 +61,10 @@ impl Writer {
         let min_local = context.store.min_local();
         let committed = context.store.high_watermark();
         let parent = self.state.view.as_ref();
-        let parent_end = parent.map(|parent| parent.catalog.end());
+        let parent_end = parent.map(|parent| parent.part_index.end());
         let start = parent_end.filter(|end| (min_local..=committed).contains(end)).unwrap_or(min_local);
         let inherited = parent.map_or_else(Vec::new, |parent| {
-            parent.catalog.manifest.spans_in(parent.catalog.expired..parent.catalog.end().min(start))
+            parent.part_index.manifest.spans_in(parent.part_index.expired..parent.part_index.end().min(start))
         });
         let gap = parent_end.filter(|end| *end < start);
         if let Some(from) = gap {
@@ -74,13 +74,13 @@ impl Writer {
             bytes: context.options.part_bytes.clamp(1, MAX_OBJECT_LOG_BYTES / 2),
             span_ms: i64::try_from(context.options.part_span.as_millis()).unwrap_or(i64::MAX).max(1),
         };
-        let last = self.state.newest.max(context.known_history());
+        let last = self.state.newest.max(context.known_branch());
         let generation = last.map_or(0, |last| last.generation).saturating_add(1);
-        let id = HistoryId { generation, tag: self.tag(reason, start, limits).await? };
+        let id = BranchId { generation, tag: self.tag(reason, start, limits).await? };
         let manifest = Manifest {
             created: context.clock.now(),
             segment_bytes: context.store.segment_bytes(),
-            gaps: parent.map_or(0, |parent| parent.catalog.manifest.gaps) + u64::from(gap.is_some()),
+            gaps: parent.map_or(0, |parent| parent.part_index.manifest.gaps) + u64::from(gap.is_some()),
             inherited,
             own: Span::open(id, start, limits),
         };
@@ -96,7 +96,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The id of an automatic history follows from the log, so that a deposed master and its successor make the same.
+    /// The id of an automatic branch follows from the log, so that a deposed master and its successor make the same.
     async fn tag(&self, reason: ForkReason, start: LogOffset, limits: PartLimits) -> Result<u64, TierError> {
         if reason == ForkReason::Requested {
             return Ok(u64::from_be_bytes(random()));
@@ -123,7 +123,7 @@ impl Writer {
             return Ok(());
         }
         let id = draft.cursor.manifest.id();
-        let newest = context.bucket().histories().await?.last().map(|history| history.id);
+        let newest = context.bucket().branches().await?.last().map(|branch| branch.id);
         if newest == draft.supersedes {
             let manifest = &draft.cursor.manifest;
             assert!(manifest.is_valid(id), "readers accept a new manifest: {manifest:?}");
@@ -131,7 +131,7 @@ impl Writer {
         }
         if newest == draft.supersedes || newest == Some(id) {
             run_blocking(move || context.pin.set(id)).await?;
-            tracing::info!(history = %id, "the tier has begun a history");
+            tracing::info!(branch = %id, "the tier has begun a branch");
         }
         self.draft = None;
         Ok(())

@@ -29,7 +29,7 @@ use refresh::BucketState;
 use tokio::time::Instant;
 
 use crate::error::TierError;
-use crate::format::names::{HistoryId, ObjectKind};
+use crate::format::object_keys::{BranchId, ObjectKind};
 use crate::options::{ArchiveOptions, ArchiveRole, LogRules};
 use crate::read::ArchiveView;
 use crate::remote::bucket::Bucket;
@@ -61,11 +61,11 @@ pub(crate) struct ArchiveContext {
 #[derive(Clone, Default)]
 pub(crate) struct Progress {
     pub(crate) view: Option<Arc<ArchiveView>>,
-    /// The bucket has no history, and this node knows of none.
+    /// The bucket has no branch, and this node knows of none.
     pub(crate) is_empty: bool,
-    /// The history that a master of this log has followed.
-    pub(crate) expected: Option<HistoryId>,
-    /// The last listing lacks `expected`, and this node has never followed a history.
+    /// The branch that a master of this log has followed.
+    pub(crate) expected: Option<BranchId>,
+    /// The last listing lacks `expected`, and this node has never followed a branch.
     pub(crate) is_wrong_bucket: bool,
     /// Where the local log began at the listing that gave `view` or `is_empty`.
     pub(crate) listed_min_local: LogOffset,
@@ -81,9 +81,9 @@ impl ArchiveContext {
         &self.cache.bucket
     }
 
-    /// Returns the newest history that this node or its master has followed.
-    pub(crate) fn known_history(&self) -> Option<HistoryId> {
-        let pinned = self.pin.get().map(|pin| pin.history);
+    /// Returns the newest branch that this node or its master has followed.
+    pub(crate) fn known_branch(&self) -> Option<BranchId> {
+        let pinned = self.pin.get().map(|pin| pin.branch);
         pinned.max(self.progress.lock().expected)
     }
 
@@ -127,8 +127,8 @@ pub(crate) struct Writer {
     unlisted_uploads: u32,
     /// The end of the uploaded log, and since when it has been behind the committed log.
     waiting: Option<(LogOffset, Instant)>,
-    /// The history for which nothing abandoned is left.
-    cleaned: Option<HistoryId>,
+    /// The branch for which nothing abandoned is left.
+    cleaned: Option<BranchId>,
 }
 
 impl Writer {
@@ -251,7 +251,7 @@ impl Writer {
         Ok(!tails.is_empty())
     }
 
-    /// Lists the bucket, and returns the view if this node may change its history.
+    /// Lists the bucket, and returns the view if this node may change its branch.
     async fn writable_view(&mut self) -> Result<Option<Arc<ArchiveView>>, TierError> {
         self.refresh(ArchiveRole::Leader, false).await?;
         let is_writable = self.draft.is_none() && self.state.cursor.is_some();

@@ -1,4 +1,4 @@
-//! The file that says which history a node follows. It cannot be derived once the log has moved past the bucket.
+//! The file that says which branch a node follows. It cannot be derived once the log has moved past the bucket.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::TierError;
-use crate::format::names::HistoryId;
+use crate::format::object_keys::BranchId;
 
 const PATH: &str = "checkback/tier/state.json";
 const MAX_BYTES: u64 = 4096;
@@ -18,8 +18,8 @@ const MAX_BYTES: u64 = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Pin {
-    pub(crate) history: HistoryId,
-    /// The log was restored from this history up to here, so the first leader forks it.
+    pub(crate) branch: BranchId,
+    /// The log was restored from this branch up to here, so the first leader forks it.
     pub(crate) restored_end: Option<LogOffset>,
 }
 
@@ -53,7 +53,7 @@ impl PinFile {
     pub(crate) fn open(backend: Arc<dyn Backend>) -> Result<Self, TierError> {
         let unreadable = |error| {
             let path = backend.locate(PATH);
-            TierError::Local(format!("{path}: {error} (without this file, the broker finds its history by its log)"))
+            TierError::Local(format!("{path}: {error} (without this file, the broker finds its branch by its log)"))
         };
         let pin = Mutex::new(Pin::read(&*backend).map_err(unreadable)?);
         Ok(Self { backend, pin, writing: Mutex::new(()) })
@@ -64,9 +64,9 @@ impl PinFile {
     }
 
     /// Waits for the disk.
-    pub(crate) fn set(&self, history: HistoryId) -> Result<(), TierError> {
+    pub(crate) fn set(&self, branch: BranchId) -> Result<(), TierError> {
         let _writing = self.writing.lock();
-        let pin = Pin { history, restored_end: None };
+        let pin = Pin { branch, restored_end: None };
         pin.write(&*self.backend)?;
         *self.pin.lock() = Some(pin);
         Ok(())

@@ -7,20 +7,20 @@ use mq_process::run_blocking;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 
 use super::ArchiveContext;
+use crate::branch::Manifest;
 use crate::error::TierError;
 use crate::format::cut::part_length;
 use crate::format::directory::Directory;
-use crate::format::names::{LogDigest, LogObject, MAX_OBJECT_LOG_BYTES, ObjectKind};
+use crate::format::object_keys::{LogDigest, LogObject, MAX_OBJECT_LOG_BYTES, ObjectKind};
 use crate::format::queue_table::QueueTable;
 use crate::format::records::{check_for_upload, not_a_record};
 use crate::format::{part, tail};
-use crate::history::Manifest;
 use crate::read::OpenPart;
 
 /// How far behind a part's nominal size its end is looked for at first.
 const FIRST_SLACK_BYTES: u64 = 64 << 10;
 
-/// Where the uploads of a history continue.
+/// Where the uploads of a branch continue.
 #[derive(Clone)]
 pub(super) struct UploadCursor {
     pub(super) manifest: Arc<Manifest>,
@@ -129,7 +129,7 @@ impl UploadCursor {
         let secrets = (!context.bucket().is_encrypted()).then_some(&*context.rules);
         // A part may have only the blank at the end of a segment.
         let newest = check_for_upload(start, log, secrets)?.or(self.previous.as_ref().map(|it| it.part.newest));
-        let history = self.manifest.span_from(start).history;
-        Ok(LogObject { log: LogDigest::of(start, log), newest: newest.unwrap_or_default(), history, kind, size: 0 })
+        let branch = self.manifest.span_from(start).branch;
+        Ok(LogObject { log: LogDigest::of(start, log), newest: newest.unwrap_or_default(), branch, kind, size: 0 })
     }
 }

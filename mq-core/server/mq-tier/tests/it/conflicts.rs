@@ -71,7 +71,7 @@ pub(crate) async fn lagging_slave(objects: &Arc<FaultyStore>) -> (Node, Vec<u8>)
 async fn promoted_slave_that_lacks_messages_continues_only_by_a_fork() {
     let objects = FaultyStore::new();
     let (slave, old_log) = lagging_slave(&objects).await;
-    let old = slave.archive.status().history;
+    let old = slave.archive.status().branch;
     assert!(slave.settle(Leader).await.unwrap_err().is_conflict());
     slave.send(1000..1100);
     assert!(slave.poll(Leader).await.unwrap_err().is_conflict());
@@ -95,7 +95,7 @@ async fn follower_adopts_the_fork_of_its_master() {
     master.archive.fork().await.unwrap();
     follower.copy(&master, master.store.end());
     follower.poll(Follower).await.unwrap();
-    assert_eq!(follower.archive.status().history, master.archive.status().history);
+    assert_eq!(follower.archive.status().branch, master.archive.status().branch);
 }
 
 #[tokio::test]
@@ -130,13 +130,13 @@ async fn restored_log_forks_when_it_first_leads() {
         node.send(1000..1060);
         node.archive_all().await;
         node.assert_readable().await;
-        assert_ne!(node.archive.status().history, old.archive.status().history);
+        assert_ne!(node.archive.status().branch, old.archive.status().branch);
         assert!(old.poll(Leader).await.unwrap_err().is_conflict());
     }
 }
 
 #[tokio::test]
-async fn restored_slave_removes_files_once_its_master_continues_the_history() {
+async fn restored_slave_removes_files_once_its_master_continues_the_branch() {
     let objects = FaultyStore::new();
     let master = archived_node(&objects).await;
     let backup = backup(&objects).await;
@@ -185,7 +185,7 @@ async fn files_removed_before_their_upload_make_a_counted_gap() {
 }
 
 #[tokio::test]
-async fn successor_continues_an_expected_history_that_ends_before_its_files() {
+async fn successor_continues_an_expected_branch_that_ends_before_its_files() {
     let objects = FaultyStore::new();
     let master = Node::new(&objects);
     master.send(0..20);
@@ -194,20 +194,20 @@ async fn successor_continues_an_expected_history_that_ends_before_its_files() {
     let successor = Node::new(&objects);
     successor.copy(&master, master.store.end());
     successor.remove_below(LogOffset(2 * SEGMENT_BYTES));
-    assert!(successor.settle(Leader).await.unwrap_err().is_conflict(), "no object proves the history");
-    successor.archive.expect_history(master.archive.known_history().as_deref());
+    assert!(successor.settle(Leader).await.unwrap_err().is_conflict(), "no object proves the branch");
+    successor.archive.expect_branch(master.archive.known_branch().as_deref());
     successor.archive.flush().await.unwrap();
     assert_eq!(backup(&objects).await.range(), LogOffset::ZERO..successor.store.end());
     assert_eq!(successor.archive.status().gaps, 1);
 }
 
 #[tokio::test]
-async fn bucket_without_the_expected_history_is_a_conflict_until_a_fork() {
+async fn bucket_without_the_expected_branch_is_a_conflict_until_a_fork() {
     let master = archived_node(&FaultyStore::new()).await;
     let node = Node::new(&FaultyStore::new());
     node.copy(&master, master.store.end());
     node.settle(Follower).await.unwrap();
-    node.archive.expect_history(master.archive.known_history().as_deref());
+    node.archive.expect_branch(master.archive.known_branch().as_deref());
     assert!(node.archive.queue_bounds("T", QueueId(0)).is_err(), "no reader skips the archive");
     assert!(node.settle(Leader).await.unwrap_err().is_conflict());
     assert!(node.archive.is_wrong_bucket());

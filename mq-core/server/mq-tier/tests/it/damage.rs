@@ -73,7 +73,7 @@ async fn every_altered_byte_is_found() {
     node.send(0..3);
     node.archive.flush().await.unwrap();
     let backup = backup(&objects).await;
-    for key in keys(&objects, "/000001-").await.iter().filter(|key| !key.as_ref().contains("histories")) {
+    for key in keys(&objects, "/000001-").await.iter().filter(|key| !key.as_ref().contains("branches")) {
         let intact = get(&objects, key).await;
         for at in 0..intact.len() {
             let mut bytes = intact.clone();
@@ -115,7 +115,7 @@ async fn lost_newest_part_is_a_gap_only_after_a_fork() {
     assert!(node.archive.queue_bounds("T", QueueId(0)).is_err());
     let before = backup(&objects).await;
     node.archive.fork().await.unwrap();
-    assert_eq!(backup(&objects).await.older_history(), Some(before.history()));
+    assert_eq!(backup(&objects).await.older_branch(), Some(before.branch()));
     assert_eq!(backup(&objects).await.verify().await.unwrap().gaps, [range_of(&key)]);
 }
 
@@ -138,7 +138,7 @@ async fn verification_skips_the_empty_folders_before_a_stray_object() {
     let folder: u64 = 200_000_000;
     let start = folder * (64 << 30);
     let name = format!("{start:020}-{:020}-00000000-{:013}", start + 100, START.0);
-    let key = format!("{PREFIX}/{}/log/{folder}/{name}", backup(&objects).await.history());
+    let key = format!("{PREFIX}/{}/log/{folder}/{name}", backup(&objects).await.branch());
     put(&objects, &Path::from(key), vec![0; 100]).await;
     let report = backup(&objects).await.verify().await.unwrap();
     assert!(report.records > 100 && report.errors.iter().any(|error| error.to_string().contains(&name)), "{report:?}");

@@ -214,7 +214,7 @@ pub(crate) async fn archived_node(objects: &Arc<FaultyStore>) -> Node {
 }
 
 pub(crate) async fn backup(objects: &Arc<FaultyStore>) -> Backup {
-    Backup::open(bucket(&objects.share()), None).await.expect("the bucket has a history")
+    Backup::open(bucket(&objects.share()), None).await.expect("the bucket has a branch")
 }
 
 pub(crate) async fn download(backup: &Backup, range: Range<LogOffset>) -> Result<Vec<u8>, TierError> {
@@ -227,10 +227,10 @@ pub(crate) async fn download(backup: &Backup, range: Range<LogOffset>) -> Result
     Ok(log)
 }
 
-/// The log that a restore of the newest history gets.
+/// The log that a restore of the newest branch gets.
 pub(crate) async fn restored_log(objects: &Arc<FaultyStore>) -> Vec<u8> {
     let backup = backup(objects).await;
-    download(&backup, backup.range()).await.expect("the history is intact")
+    download(&backup, backup.range()).await.expect("the branch is intact")
 }
 
 /// The sorted keys that contain `word`.

@@ -83,7 +83,7 @@ async fn unreachable_server_is_an_error_without_the_secret() {
     };
     let bucket = Bucket::open(&location, PREFIX, EncryptionKeys::default()).unwrap();
     let text = format!("{location:?} {}", Backup::open(bucket, None).await.err().unwrap());
-    assert!(text.contains("s3://archive/cluster/broker-a/histories") && !text.contains("hunter2"), "{text}");
+    assert!(text.contains("s3://archive/cluster/broker-a/branches") && !text.contains("hunter2"), "{text}");
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn new_replica_reads_what_it_never_had() {
     replica.send(120..200);
     replica.archive_all().await;
     replica.assert_readable().await;
-    assert_eq!(replica.archive.status().history, master.archive.status().history);
+    assert_eq!(replica.archive.status().branch, master.archive.status().branch);
 }
 
 #[tokio::test]

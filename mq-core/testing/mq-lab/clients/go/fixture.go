@@ -25,17 +25,17 @@ var credentials = primitive.Credentials{AccessKey: os.Getenv("MQ_ACCESS_KEY"), S
 
 // fixture has the helpers of a scenario: its own names, clients that are stopped at its end, and waiting.
 type fixture struct {
-	names primitive.NsResolver
-	name  string
-	once  string
-	stops []func()
+	nameServers primitive.NsResolver
+	name        string
+	once        string
+	stops       []func()
 }
 
 func newFixture(nameServer, name string) *fixture {
 	return &fixture{
-		names: primitive.NewPassthroughResolver([]string{nameServer}),
-		name:  name,
-		once:  strconv.FormatInt(time.Now().UnixNano(), 36),
+		nameServers: primitive.NewPassthroughResolver([]string{nameServer}),
+		name:        name,
+		once:        strconv.FormatInt(time.Now().UnixNano(), 36),
 	}
 }
 
@@ -57,7 +57,7 @@ func (s *fixture) producer() (rocketmq.Producer, error) {
 
 func (s *fixture) producerOf(instance string) (rocketmq.Producer, error) {
 	made, err := rocketmq.NewProducer(
-		producer.WithNsResolver(s.names),
+		producer.WithNsResolver(s.nameServers),
 		producer.WithCredentials(credentials),
 		producer.WithGroupName(s.group("producer")),
 		producer.WithInstanceName(instance),
@@ -105,7 +105,7 @@ func onceRouted(start func() error) error {
 
 func (s *fixture) member(group, tags string, handle handler, options ...consumer.Option) error {
 	usual := []consumer.Option{
-		consumer.WithNsResolver(s.names),
+		consumer.WithNsResolver(s.nameServers),
 		consumer.WithCredentials(credentials),
 		consumer.WithGroupName(group),
 		consumer.WithInstance(s.instance("consumer")),

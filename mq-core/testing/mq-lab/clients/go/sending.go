@@ -212,7 +212,7 @@ func (s *fixture) puller() (rocketmq.PullConsumer, error) {
 		}
 	}
 	made, err := rocketmq.NewPullConsumer(
-		consumer.WithNsResolver(s.names),
+		consumer.WithNsResolver(s.nameServers),
 		consumer.WithCredentials(credentials),
 		consumer.WithGroupName(s.group("puller")),
 		consumer.WithInstance(instance),

@@ -48,7 +48,7 @@ func transaction(visible bool, answers ...primitive.LocalTransactionState) func(
 		}
 		told := &script{answers: answers}
 		from, err := rocketmq.NewTransactionProducer(told,
-			producer.WithNsResolver(s.names),
+			producer.WithNsResolver(s.nameServers),
 			producer.WithCredentials(credentials),
 			producer.WithGroupName(s.group("transaction")),
 			producer.WithInstanceName(s.instance("transaction")),

@@ -248,7 +248,7 @@ impl Client {
         sent.entries.pop().context("the response has no receipt")
     }
 
-    /// Returns the available messages with their numbers. All but payments are leased, as by a push consumer.
+    /// Returns the available messages with their numbers. All but payments are renewed automatically, as for a push consumer.
     async fn receive(&mut self, group: &str, topic: &str) -> Result<Vec<(u32, v2::SystemProperties)>> {
         let request = v2::ReceiveMessageRequest {
             group: resource(group),

@@ -1,4 +1,4 @@
-//! The requests with which producers send the messages of a [`SeededMessageGenerator`]. It knows no socket.
+//! The requests with which producers send the messages of a [`SeededMessageGenerator`].
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

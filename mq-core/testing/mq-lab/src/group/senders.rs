@@ -187,7 +187,7 @@ impl JavaProducerProcess {
         self.add(&format!("transact {topic}"))
     }
 
-    /// Makes a remoting producer refresh its route now, so that it sends to the master and not through a relay. Its
+    /// Makes a remoting producer refresh its route now, so that it sends to the master and not through a slave. Its
     /// periodic refresh keeps its schedule.
     pub fn refresh_route(&mut self, sender: &SenderHandle) -> Result<()> {
         let number = self.senders.lock().iter().position(|other| Arc::ptr_eq(&other.0, &sender.0));

@@ -31,7 +31,7 @@ pub fn wait_for_status(broker: SocketAddr, what: &str, holds: impl Fn(&TierStatu
     })?)
 }
 
-/// Lists the parts in the bucket. Those of one history are in the order of the log.
+/// Lists the parts in the bucket. Those of one branch are in the order of the log.
 pub fn parts(server: &S3Server) -> Result<Vec<S3Object>> {
     Ok(server.objects()?.into_iter().filter(|object| object.key.contains("/log/")).collect())
 }

@@ -214,15 +214,15 @@ const ROWS: &[MqadminTestCase] = &[
     row("clusterList", &["$CLUSTER", "broker-a", "$BROKER", "V5_3_3-checkback-"]),
     row("clusterList -m", &["#InTotalYest", "$CLUSTER", "broker-a"]),
     row("clusterRT -c $CLUSTER -a 3 -i 1", &["broker-a ", "$CLUSTER "]),
-    row("getNamesrvConfig", &["$NAMES", "kvConfigPath"]),
+    row("getNamesrvConfig", &["$NAMESRV", "kvConfigPath"]),
     row("updateNamesrvConfig -k orderMessageEnable -v true", &["update name server config success!"]),
     row("updateOrderConf -t Orders -m put -v broker-a:3", &["update orderConf success. topic=[Orders]"]),
     row("topicRoute -t Orders", &["\"orderTopicConf\":\"broker-a:3\""]),
     row("updateOrderConf -t Orders -m delete", &["delete orderConf success. topic=[Orders]"]),
     row("updateKvConfig -s space -k colour -v blue", &["create or update kv config to namespace success."]),
     row("deleteKvConfig -s space -k colour", &["delete kv config from namespace success."]),
-    row("wipeWritePerm -b broker-a", &["wipe write perm of broker[broker-a] in name server[$NAMES] OK"]),
-    row("addWritePerm -b broker-a", &["add write perm of broker[broker-a] in name server[$NAMES] OK"]),
+    row("wipeWritePerm -b broker-a", &["wipe write perm of broker[broker-a] in name server[$NAMESRV] OK"]),
+    row("addWritePerm -b broker-a", &["add write perm of broker[broker-a] in name server[$NAMESRV] OK"]),
     row("startMonitoring", &[]),
     // Removes everything that was created.
     row(
@@ -362,7 +362,7 @@ impl MqadminFixture {
         let variables = vec![
             ("$BROKER", mq.broker.to_string()),
             ("$CLUSTER", "DefaultCluster".into()),
-            ("$NAMES", name_server),
+            ("$NAMESRV", name_server),
             ("$FILES", files.path().display().to_string()),
             ("$CLIENT_IP", client.split('@').next().unwrap().into()),
             ("$CLIENT", client),

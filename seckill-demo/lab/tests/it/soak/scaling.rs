@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use anyhow::Result;
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 use mq_testkit::process::shop_launcher;
 use mq_testkit::scaling::{self, BROKER_A, BROKER_B, BROKER_C};
 use mq_testkit::security::TestSecurity;
@@ -23,7 +23,7 @@ const SHORT_TIMES: [&str; 3] = [
 fn invariants_hold_while_a_group_is_replaced() {
     let mut options = scaling::production_options(2);
     options.settings.extend(SHORT_TIMES.map(String::from));
-    let mut cluster = NamesCluster::start(options).unwrap();
+    let mut cluster = MultiBrokerCluster::start(options).unwrap();
 
     let mut command = Command::new(shop_launcher("shop-lab").unwrap());
     command.args(["soak", "--until-eof", "--name-server", &cluster.name_server().to_string()]);
@@ -46,7 +46,7 @@ fn invariants_hold_while_a_group_is_replaced() {
     assert!(status.success(), "the soak has ended with {status}");
 }
 
-fn replace_first_group(cluster: &mut NamesCluster) -> Result<()> {
+fn replace_first_group(cluster: &mut MultiBrokerCluster) -> Result<()> {
     for name in [BROKER_A, BROKER_B] {
         scaling::wait_for_messages(cluster, name, ORDER_EVENTS, EVENTS)?;
         scaling::fail_over(cluster, name)?;

@@ -3,7 +3,7 @@
 use flash_sale::gate::GatePhase;
 use mq_admin::Admin;
 use mq_client::ClientOptions;
-use order_service::orders::catalogue::Catalogue;
+use order_service::orders::products::Products;
 use sea_orm::ConnectionTrait;
 use seckill_demo::stack::storage::flush_redis;
 use seckill_demo::stack::topics;
@@ -105,7 +105,7 @@ async fn winners_keep_their_units(end_sale: impl AsyncFnOnce(&TestSaleShop)) {
         shop.buy(&format!("u{buyer}")).await.unwrap();
     }
     end_sale(&shop).await;
-    let set_aside = async || Catalogue::new(shop.orders_db.clone()).get("phone").await.unwrap().ordered_units;
+    let set_aside = async || Products::new(shop.orders_db.clone()).get("phone").await.unwrap().ordered_units;
     let orders = shop.stock().await.1.orders;
     // That takes longer than the interval at which the order service looks for sales to release.
     shop.until("seven more purchases have become orders", async || {

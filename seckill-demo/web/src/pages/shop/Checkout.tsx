@@ -27,7 +27,7 @@ export function Checkout({ id }: { id: string }) {
               <Basket key={user} user={user} product={found} />
             </div>
           ) : (
-            <p className="empty">{t("The catalogue has no such product.", "没有这件商品。")}</p>
+            <p className="empty">{t("There is no such product.", "没有这件商品。")}</p>
           )
         }
       </LivePanel>

@@ -1,4 +1,4 @@
-"""Divides received messages into transactions, and decides what follows a failure. Knows no broker and no SQL."""
+"""Divides received messages into transactions, and decides what follows a failure."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Records each message in the transaction of its effect, so that a second delivery has none. Knows no broker."""
+"""Records each message in the transaction of its effect, so that a second delivery has none."""
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager

@@ -1,4 +1,4 @@
-"""The inbox row of a message, as the SQL contract defines it. Knows no database."""
+"""The inbox row of a message, as the SQL contract defines it."""
 
 import re
 import time

@@ -1,4 +1,4 @@
-"""Inserts a message into the outbox table, in the caller's transaction. Knows no broker: the relay reads the table."""
+"""Inserts a message into the outbox table, in the caller's transaction. The relay reads the table."""
 
 from collections.abc import Iterable, Mapping
 from datetime import timedelta

@@ -43,7 +43,7 @@ _BROKER_PROPERTIES = ("__transactionId__", "TRANSACTION_CHECK_TIMES")
 
 
 @dataclass(eq=False)
-class _Lease:
+class _Receipt:
     """A received message that is not yet settled. While it is suspended, its expiry uses no attempt."""
 
     delivery: Delivery
@@ -73,7 +73,7 @@ class Subscription:
         self._workers: list[Worker] = []
         self._idle_workers = asyncio.LifoQueue[Worker]()
         self._tasks: list[asyncio.Task[None]] = []
-        self._leases: set[_Lease] = set()
+        self._receipts: set[_Receipt] = set()
         self._is_registered = False
 
     def is_ready(self) -> bool:
@@ -135,9 +135,9 @@ class Subscription:
         self._closing.set()
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=max(timeout_s, _LONG_POLL_S + 1))
-        if self._leases:
+        if self._receipts:
             _log.warning("the consumer did not stop in %s s: unacknowledged messages will come again", timeout_s)
-            await asyncio.gather(*(self._hide(lease, _BACKOFF_S, suspend=True) for lease in self._leases))
+            await asyncio.gather(*(self._hide(receipt, _BACKOFF_S, suspend=True) for receipt in self._receipts))
 
     async def _send_heartbeats(self) -> None:
         await self._pause(_HEARTBEAT_INTERVAL_S)
@@ -161,16 +161,16 @@ class Subscription:
                 await self._pause(_RECEIVE_TARGET_S)
                 continue
             try:
-                leases = await self._receive(topic, dispatcher.handler.size if dispatcher.handler.size > 1 else count)
-                if leases:
-                    handling_s = await self._deliver(dispatcher, leases)
-                    rate = len(leases) / max(handling_s, 1e-6)
-                    count = max(1, min(int(rate * _RECEIVE_TARGET_S), 2 * len(leases), MAX_BATCH_SIZE))
+                receipts = await self._receive(topic, dispatcher.handler.size if dispatcher.handler.size > 1 else count)
+                if receipts:
+                    handling_s = await self._deliver(dispatcher, receipts)
+                    rate = len(receipts) / max(handling_s, 1e-6)
+                    count = max(1, min(int(rate * _RECEIVE_TARGET_S), 2 * len(receipts), MAX_BATCH_SIZE))
             except Exception as error:
                 _log.warning("group %s cannot receive messages of %s: %s", self.group, topic, error)
                 await self._pause(_BACKOFF_S)
 
-    async def _receive(self, topic: str, count: int) -> list[_Lease]:
+    async def _receive(self, topic: str, count: int) -> list[_Receipt]:
         headers = {"x-checkback-consume-from": "first"}
         if self.ordered:
             headers["x-checkback-consume-order"] = "true"
@@ -184,89 +184,89 @@ class Subscription:
             invisible_duration=_duration(self.invisible_s),
             long_polling_timeout=_duration(_LONG_POLL_S),
         )
-        leases = []
+        receipts = []
         for received in (response.message for response in responses if response.HasField("message")):
             system = received.system_properties
             queue = system.queue_id if self.ordered else None
-            leases.append(_Lease(Delivery(_to_message(topic, received), queue), system))
-        return leases
+            receipts.append(_Receipt(Delivery(_to_message(topic, received), queue), system))
+        return receipts
 
-    async def _deliver(self, dispatcher: Dispatcher, leases: list[_Lease]) -> float:
+    async def _deliver(self, dispatcher: Dispatcher, receipts: list[_Receipt]) -> float:
         """Returns the handling time in seconds."""
         # A message that has come again may be one that kills the process. It runs alone while the others of its
         # kind are suspended, so that they do not become dead letters with it.
-        repeated = [lease for lease in leases if lease.delivery.message.delivery_attempt > 1 and not self.ordered]
-        fresh = [lease for lease in leases if lease not in repeated]
-        # A change of the invisible time replaces the receipt handle, so only one task at a time may use a lease.
+        repeated = [it for it in receipts if it.delivery.message.delivery_attempt > 1 and not self.ordered]
+        fresh = [receipt for receipt in receipts if receipt not in repeated]
+        # A change of the invisible time replaces the receipt handle, so only one task at a time may use a receipt.
         lock = asyncio.Lock()
-        self._leases.update(leases)
-        renewals = asyncio.create_task(self._renew(leases, lock))
-        if len(leases) > 1 or self._idle_workers.empty():
+        self._receipts.update(receipts)
+        renewals = asyncio.create_task(self._renew(receipts, lock))
+        if len(receipts) > 1 or self._idle_workers.empty():
             async with lock:
-                await asyncio.gather(*(self._hide(lease, self.invisible_s, suspend=True) for lease in repeated))
+                await asyncio.gather(*(self._hide(receipt, self.invisible_s, suspend=True) for receipt in repeated))
         worker = await self._idle_workers.get()
         # All topics share the workers, so the wait for one counts neither as handling time nor towards a withdrawal.
         # Otherwise a quick topic would handle only one message for each call of another topic's slow handler.
         began = time.monotonic()
-        withdrawals = asyncio.create_task(self._withdraw(leases, lock))
+        withdrawals = asyncio.create_task(self._withdraw(receipts, lock))
         try:
-            for part in filter(None, [fresh, *([lease] for lease in repeated)]):
+            for part in filter(None, [fresh, *([receipt] for receipt in repeated)]):
                 async with lock:
                     if part[0].is_suspended and not part[0].delivery.is_withdrawn:
                         await self._hide(part[0], self.invisible_s, suspend=False)
                 try:
-                    await dispatcher.deliver([lease.delivery for lease in part], worker, self._closing)
+                    await dispatcher.deliver([receipt.delivery for receipt in part], worker, self._closing)
                 except Exception:
                     _log.exception("group %s cannot start its handler", self.group)
                 async with lock:
-                    await self._settle([lease for lease in part if not lease.delivery.is_withdrawn])
+                    await self._settle([receipt for receipt in part if not receipt.delivery.is_withdrawn])
         finally:
-            self._leases.difference_update(leases)
+            self._receipts.difference_update(receipts)
             self._idle_workers.put_nowait(worker)
             renewals.cancel()
             withdrawals.cancel()
         return time.monotonic() - began
 
-    async def _withdraw(self, leases: list[_Lease], lock: asyncio.Lock) -> None:
+    async def _withdraw(self, receipts: list[_Receipt], lock: asyncio.Lock) -> None:
         while True:
             await asyncio.sleep(_MAX_QUEUE_TIME_S)
             async with lock:
                 # One message stays until a handler has started, so that each receive makes progress.
-                candidates = leases if any(lease.delivery.has_started for lease in leases) else leases[1:]
-                waiting = [lease for lease in candidates if lease in self._leases and not lease.delivery.has_started]
-                for lease in waiting:
-                    lease.delivery.is_withdrawn = True
+                candidates = receipts if any(receipt.delivery.has_started for receipt in receipts) else receipts[1:]
+                waiting = [it for it in candidates if it in self._receipts and not it.delivery.has_started]
+                for receipt in waiting:
+                    receipt.delivery.is_withdrawn = True
                 await self._settle(waiting)
 
-    async def _renew(self, leases: list[_Lease], lock: asyncio.Lock) -> None:
+    async def _renew(self, receipts: list[_Receipt], lock: asyncio.Lock) -> None:
         while True:
             await asyncio.sleep(self.invisible_s / 3)
             async with lock:
-                held = self._leases.intersection(leases)
+                held = self._receipts.intersection(receipts)
                 await asyncio.gather(*(self._hide(it, self.invisible_s, suspend=it.is_suspended) for it in held))
 
-    async def _settle(self, leases: list[_Lease]) -> None:
+    async def _settle(self, receipts: list[_Receipt]) -> None:
         calls = []
         entries = []
-        for lease in leases:
-            delivery = lease.delivery
+        for receipt in receipts:
+            delivery = receipt.delivery
             message = delivery.message
             if delivery.outcome == "postponed":
-                calls.append(self._hide(lease, delivery.return_delay_s, suspend=True))
+                calls.append(self._hide(receipt, delivery.return_delay_s, suspend=True))
             elif delivery.outcome == "failed":
-                place = f"queue {lease.system.queue_id}, offset {lease.system.queue_offset}"
+                place = f"queue {receipt.system.queue_id}, offset {receipt.system.queue_offset}"
                 name = f"{message.id} of {message.topic} ({place}, attempt {message.delivery_attempt})"
                 _log.error("message %s was not handled by group %s", name, self.group, exc_info=delivery.error)
                 delay_s = _BACKOFF_S if self.ordered else self.invisible_s
-                calls.append(self._hide(lease, delay_s, suspend=self.ordered, failure=delivery.error))
+                calls.append(self._hide(receipt, delay_s, suspend=self.ordered, failure=delivery.error))
             else:
                 details = {"checkback_message": message, "checkback_outcome": delivery.outcome}
                 _log.debug("message %s of %s: %s", message.id, message.topic, delivery.outcome, extra=details)
-                entries.append({"message_id": message.id, "receipt_handle": lease.system.receipt_handle})
+                entries.append({"message_id": message.id, "receipt_handle": receipt.system.receipt_handle})
         if entries:
             calls.append(self._acknowledge(message.topic, entries))
         await asyncio.gather(*calls)
-        self._leases.difference_update(leases)
+        self._receipts.difference_update(receipts)
 
     async def _acknowledge(self, topic: str, entries: list[dict[str, str]]) -> None:
         try:
@@ -275,22 +275,22 @@ class Subscription:
             _log.warning("group %s cannot acknowledge messages of %s: %s", self.group, topic, error)
 
     async def _hide(
-        self, lease: _Lease, duration_s: float, *, suspend: bool, failure: BaseException | None = None
+        self, receipt: _Receipt, duration_s: float, *, suspend: bool, failure: BaseException | None = None
     ) -> None:
         """Makes the message invisible for `duration_s` from now, and reports the failure of its handler."""
-        message = lease.delivery.message
-        lease.is_suspended = suspend
+        message = receipt.delivery.message
+        receipt.is_suspended = suspend
         try:
             responses = await self._call(
                 "ChangeInvisibleDuration",
                 headers=None if failure is None else {"x-checkback-error-bin": _describe(failure)},
                 topic={"name": message.topic},
                 message_id=message.id,
-                receipt_handle=lease.system.receipt_handle,
+                receipt_handle=receipt.system.receipt_handle,
                 invisible_duration=_duration(duration_s),
                 suspend=suspend,
             )
-            lease.system.receipt_handle = responses[0].receipt_handle
+            receipt.system.receipt_handle = responses[0].receipt_handle
         except CheckbackError as error:
             _log.warning("cannot change the invisible time of message %s of %s: %s", message.id, message.topic, error)
 

@@ -1,4 +1,4 @@
-"""Makes gRPC calls on an event loop of its own, and fails over between addresses. Knows no database."""
+"""Makes gRPC calls on an event loop of its own, and fails over between addresses."""
 
 import asyncio
 import contextvars

@@ -10,7 +10,7 @@ use mq_client::{ClientOptions, Filter, Message, Producer, QueueOffset, ReceivedM
 use mq_protocol::body::{HalfMessageRow, SubscriptionGroupConfig, TxnListQuery};
 use mq_test_support::{TIMEOUT, equal, eventually};
 use mq_testkit::cluster::create_topics;
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 use mq_testkit::process::MqProcess;
 use mq_testkit::relay::{RelayProcess, write_shards_config};
 use mq_testkit::scaling::put_topic;
@@ -88,7 +88,7 @@ impl Deployment {
     }
 
     /// Uses a running cluster, which may have users and TLS. It creates no consumer group.
-    pub(super) fn in_cluster(database: ServiceDatabase, cluster: &NamesCluster) -> Self {
+    pub(super) fn in_cluster(database: ServiceDatabase, cluster: &MultiBrokerCluster) -> Self {
         put_topic(cluster, TOPIC, QUEUES).unwrap();
         let name_server = cluster.name_servers();
         let admin = Admin::new(ClientOptions::new(&name_server).security(cluster.operator().unwrap())).unwrap();

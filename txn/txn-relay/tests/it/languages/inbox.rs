@@ -8,7 +8,7 @@ use mq_client::{Message, Producer, UnixMillis, Verdict};
 use mq_test_support::{TIMEOUT, equal, eventually, matching};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::database_proxy::ConnectionCutPoint;
-use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
 use mq_testkit::service::Variant;
 
 use super::database::ServiceDatabase;
@@ -131,7 +131,8 @@ async fn message_has_the_row_of_the_contract(variant: Variant, kind: DatabaseKin
 }
 
 async fn explain_shows_the_row_in_a_cluster_with_users(variant: Variant, kind: DatabaseKind) {
-    let cluster = NamesCluster::start(NamesOptions { secure: true, ..NamesOptions::default() }).unwrap();
+    let cluster =
+        MultiBrokerCluster::start(MultiBrokerOptions { secure: true, ..MultiBrokerOptions::default() }).unwrap();
     let deployment = Deployment::in_cluster(ServiceDatabase::create(kind).await, &cluster);
     let _relay = deployment.start_relay();
     let mut service = deployment.consumer(variant, "consume").await;

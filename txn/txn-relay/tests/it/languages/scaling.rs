@@ -2,7 +2,7 @@
 
 use mq_test_support::{equal, eventually};
 use mq_testkit::database::DatabaseKind;
-use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
 use mq_testkit::scaling::{self, BROKER_A, BROKER_B};
 use mq_testkit::service::{ServiceProcess, Variant};
 
@@ -22,8 +22,8 @@ test_rows!(key_keeps_its_order_when_its_broker_is_replaced:
 
 async fn key_keeps_its_order_when_its_broker_is_replaced(variant: Variant, kind: DatabaseKind) {
     let settings = SHORT_DRAIN.map(String::from).into();
-    let options = NamesOptions { names: 1, secure: true, settings, ..NamesOptions::default() };
-    let mut cluster = NamesCluster::start(options).unwrap();
+    let options = MultiBrokerOptions { brokers: 1, secure: true, settings, ..MultiBrokerOptions::default() };
+    let mut cluster = MultiBrokerCluster::start(options).unwrap();
     let mut deployment = Deployment::in_cluster(ServiceDatabase::create(kind).await, &cluster);
     deployment.database.execute("ALTER TABLE effects ADD seq BIGSERIAL").await;
     // The relay has to discover the second broker by itself.
@@ -33,7 +33,7 @@ async fn key_keeps_its_order_when_its_broker_is_replaced(variant: Variant, kind:
     assert_eq!(publish_next(&deployment, &mut first, &mut bodies).await, BROKER_A);
     first.kill();
 
-    cluster.start_name(BROKER_B).unwrap();
+    cluster.start_broker(BROKER_B).unwrap();
     cluster.mq(&["admin", "broker", "add", BROKER_B]).unwrap();
     cluster.wait_for_views().unwrap();
     deployment.brokers = cluster.brokers();

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use mq_test_support::{Proxy, Upstream, eventually};
 use mq_testkit::database::DatabaseKind;
-use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
 use mq_testkit::security::TestSecurity;
 use mq_testkit::service::Variant;
 
@@ -15,7 +15,9 @@ use super::test_rows;
 test_rows!(server_needs_the_right_ca_and_name: spring(SPRING_JDBC, Postgres), spring_3(SPRING_3_JDBC, Postgres));
 
 async fn server_needs_the_right_ca_and_name(variant: Variant, kind: DatabaseKind) {
-    let cluster = NamesCluster::start(NamesOptions { names: 1, secure: true, ..NamesOptions::default() }).unwrap();
+    let cluster =
+        MultiBrokerCluster::start(MultiBrokerOptions { brokers: 1, secure: true, ..MultiBrokerOptions::default() })
+            .unwrap();
     let mut deployment = Deployment::in_cluster(ServiceDatabase::create(kind).await, &cluster);
     let _relay = deployment.start_relay();
     let own_ca = cluster.security().unwrap();
@@ -31,7 +33,7 @@ async fn server_needs_the_right_ca_and_name(variant: Variant, kind: DatabaseKind
         ("wrong-name", own_ca, &other_name, Some("No subject alternative names matching IP address 127.0.0.2")),
         ("right", own_ca, &own_name, None),
     ] {
-        deployment.environment = ca.user_environment(NamesCluster::USER);
+        deployment.environment = ca.user_environment(MultiBrokerCluster::USER);
         deployment.brokers.clone_from(address);
         let mut service = deployment.driver(variant).await;
         let response = service.run("consume", CONSUMER_GROUP).await;

@@ -89,8 +89,9 @@ fn committed_moves(broker: &Broker) -> Vec<(String, String)> {
     let mut view = broker.metadata.cluster.view().as_ref().clone();
     // Other brokers publish only committed records, and a removal follows a committed move.
     if !broker.leader_state.drain.status.lock().phase.is_move_committed() {
-        view.names.retain(|name, own| *name != broker.settings.config.broker_name || own.state == BrokerState::Removed);
+        view.brokers
+            .retain(|name, own| *name != broker.settings.config.broker_name || own.state == BrokerState::Removed);
     }
-    let moved = view.names.values().filter(|record| record.state.has_moved());
+    let moved = view.brokers.values().filter(|record| record.state.has_moved());
     moved.map(|record| (record.name.clone(), view.resolve(&record.name).to_owned())).collect()
 }

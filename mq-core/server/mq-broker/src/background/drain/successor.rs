@@ -46,7 +46,7 @@ pub(crate) async fn prepare(broker: &Arc<Broker>, successor: &str, options: Drai
     // The successor may have registered a moment ago.
     Box::pin(refresh_masters(broker)).await;
     let view = broker.metadata.cluster.view();
-    for other in view.names.values() {
+    for other in view.brokers.values() {
         if other.name != broker.settings.config.broker_name && is_in_drain(other) {
             let name = &other.name;
             return Err(rejection(format!(

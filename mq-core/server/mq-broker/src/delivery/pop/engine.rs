@@ -1,5 +1,5 @@
 //! The engine of pops. From the records of the revive topic it computes which messages are in flight and which
-//! checkpoints expired. Pure: records and the time go in, expired messages come out. It knows no store and no clock.
+//! checkpoints expired. It is pure: records and the time go in, and expired messages come out.
 //!
 //! A checkpoint stays until each of its messages is acknowledged. A revival is recorded as an acknowledgement, too,
 //! beside the message's new copy, so that the records alone say what is open.

@@ -1,4 +1,4 @@
-//! Selects the timers that move to the successor of a drained broker. It knows nothing of their transport.
+//! Selects the timers that move to the successor of a drained broker. The drain sends them.
 //!
 //! The log offset of a timer's first record identifies it through all rolls. Timers move in that order, so one offset
 //! says which have moved.

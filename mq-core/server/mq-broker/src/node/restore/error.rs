@@ -26,15 +26,15 @@ pub enum RestoreError {
     #[error(
         "the archive has no complete snapshot of the broker's tables in log offsets {start}..{end}, and no earlier \
          part of the log adjoins them; {}",
-        later_point_remedy(.older_history.as_deref())
+        later_point_remedy(.older_branch.as_deref())
     )]
-    NoSnapshot { start: LogOffset, end: LogOffset, older_history: Option<String> },
+    NoSnapshot { start: LogOffset, end: LogOffset, older_branch: Option<String> },
     #[error(
         "the time precedes the archive{}; {}",
         oldest_record_clause(.oldest.as_ref()),
-        later_point_remedy(.older_history.as_deref())
+        later_point_remedy(.older_branch.as_deref())
     )]
-    BeforeArchive { oldest: Option<Timestamp>, older_history: Option<String> },
+    BeforeArchive { oldest: Option<Timestamp>, older_branch: Option<String> },
     #[error("the archive has no valid record at log offset {at}: {error}; run `mq tier verify`")]
     Record { at: LogOffset, error: RecordError },
     #[error("the archived log ends at offset {found} instead of {expected}; run `mq tier verify`")]
@@ -59,9 +59,9 @@ fn oldest_record_clause(oldest: Option<&Timestamp>) -> String {
     oldest.map(|time| format!(", whose oldest record was stored at {time}")).unwrap_or_default()
 }
 
-fn later_point_remedy(older_history: Option<&str>) -> String {
-    match older_history {
-        Some(id) => format!("choose a later point, or restore the older history with `--history {id}`"),
+fn later_point_remedy(older_branch: Option<&str>) -> String {
+    match older_branch {
+        Some(id) => format!("choose a later point, or restore the older branch with `--branch {id}`"),
         None => "choose a later point".to_owned(),
     }
 }

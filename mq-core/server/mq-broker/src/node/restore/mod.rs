@@ -40,15 +40,15 @@ type LogChunk = (LogOffset, Bytes);
 pub struct RestoreOptions {
     /// Records that were stored after this time are left out. `None`: the restore goes to the end of the archive.
     pub until: Option<UnixMillis>,
-    /// `None`: the newest history.
-    pub history: Option<String>,
+    /// `None`: the newest branch.
+    pub branch: Option<String>,
     /// Also downloads the segments that the broker could read from the archive.
     pub whole_log: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct RestoreReport {
-    pub history: String,
+    pub branch: String,
     /// The start of the local log.
     pub start: LogOffset,
     pub end: LogOffset,
@@ -75,18 +75,18 @@ pub async fn restore_on(
     let bucket = config.bucket()?.ok_or(RestoreError::NoBucket)?;
     let directory = RestoreDirectory::new(backend.clone(), config);
     let directory = run_blocking(move || directory.begin().map(|()| directory)).await?;
-    let backup = Box::pin(Backup::open(bucket, options.history.as_deref())).await?;
+    let backup = Box::pin(Backup::open(bucket, options.branch.as_deref())).await?;
     let RestorePlan { log, recorded_start, mut warnings } = Box::pin(plan(&backup, &options)).await?;
     let Range { start, end } = log;
 
     let (sender, chunks) = mpsc::channel(MAX_WAITING_CHUNKS);
     let config = slave_config(config, backup.segment_bytes());
-    let older_history = backup.older_history().map(str::to_owned);
+    let older_branch = backup.older_branch().map(str::to_owned);
     let writing = spawn_blocking(move || -> Result<_, RestoreError> {
         super::directory::make_log_private(&config);
         let broker = Broker::open(None, backend, config, Arc::new(SystemClock))?;
         write_log(&broker, chunks, end)?;
-        let warnings = replay(&broker, recorded_start, older_history)?;
+        let warnings = replay(&broker, recorded_start, older_branch)?;
         Ok((broker, warnings))
     });
     let downloaded = download(&backup, start..end, sender).await;
@@ -98,9 +98,9 @@ pub async fn restore_on(
 
     let last_store_time = broker.log.store.visible_until();
     close(broker).await.map_err(|error| RestoreError::Close(Box::new(error)))?;
-    let history = backup.history().to_owned();
+    let branch = backup.branch().to_owned();
     run_blocking(move || directory.finish(&backup, end)).await?;
-    Ok(RestoreReport { history, start, end, last_store_time, warnings })
+    Ok(RestoreReport { branch, start, end, last_store_time, warnings })
 }
 
 struct RestorePlan {
@@ -119,11 +119,11 @@ async fn plan(backup: &Backup, options: &RestoreOptions) -> Result<RestorePlan, 
     };
     let contiguous_start = backup.contiguous_start(end);
     let start = LogOffset(contiguous_start.0.next_multiple_of(backup.segment_bytes()));
-    let older_history = backup.older_history().map(str::to_owned);
+    let older_branch = backup.older_branch().map(str::to_owned);
     if end <= archived.start && !archived.is_empty() {
-        return Err(RestoreError::BeforeArchive { oldest: oldest_store_time(backup).await, older_history });
+        return Err(RestoreError::BeforeArchive { oldest: oldest_store_time(backup).await, older_branch });
     }
-    let no_snapshot = RestoreError::NoSnapshot { start: contiguous_start.min(end), end, older_history };
+    let no_snapshot = RestoreError::NoSnapshot { start: contiguous_start.min(end), end, older_branch };
     if start >= end {
         return Err(no_snapshot);
     }
@@ -204,12 +204,12 @@ fn joined(rest: &[u8], chunk: Bytes) -> Bytes {
 fn replay(
     broker: &Broker,
     recorded_start: LogOffset,
-    older_history: Option<String>,
+    older_branch: Option<String>,
 ) -> Result<Vec<RestoreWarning>, RestoreError> {
     let store = &broker.log.store;
     let start = store.min_local();
     let snapshot = last_snapshot(store, LogOffset::ZERO).map_err(RestoreError::tables)?;
-    let snapshot = snapshot.ok_or(RestoreError::NoSnapshot { start, end: store.end(), older_history })?;
+    let snapshot = snapshot.ok_or(RestoreError::NoSnapshot { start, end: store.end(), older_branch })?;
     broker.replay_restored_log().map_err(RestoreError::tables)?;
 
     let mut warnings = Vec::new();

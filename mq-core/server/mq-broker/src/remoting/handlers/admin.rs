@@ -109,8 +109,8 @@ pub(crate) fn clean_log(service: &Service, from: &Connection, _: &Command) -> Ha
     })
 }
 
-pub(crate) fn fork_tier_history(service: &Service, from: &Connection, _: &Command) -> HandlerResult {
-    service.fork_tier_history(from).and_then(json)
+pub(crate) fn fork_tier_branch(service: &Service, from: &Connection, _: &Command) -> HandlerResult {
+    service.fork_tier_branch(from).and_then(json)
 }
 
 pub(crate) fn check_transaction(service: &Service, from: &Connection, request: &Command) -> HandlerResult {

@@ -56,8 +56,8 @@ pub(crate) fn group_summaries(service: &Service, from: &Connection, _: &Command)
     service.group_summaries(from).and_then(json)
 }
 
-pub(crate) fn history(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.history(from, from_json("history subject", &request.body)?).and_then(json)
+pub(crate) fn time_series(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.time_series(from, from_json("time series subject", &request.body)?).and_then(json)
 }
 
 pub(crate) fn group(service: &Service, from: &Connection, request: &Command) -> HandlerResult {

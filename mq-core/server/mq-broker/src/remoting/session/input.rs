@@ -1,4 +1,4 @@
-//! The input of a session, and how long its peer has been silent. Knows no request.
+//! The input of a session, and how long its peer has been silent.
 
 use std::collections::VecDeque;
 use std::io;

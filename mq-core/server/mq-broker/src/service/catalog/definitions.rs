@@ -1,5 +1,5 @@
-//! Turns a master's tables into definitions for the catalog, and applies the catalog's entries to them. Knows no
-//! controller. The master that wrote an entry has validated it.
+//! Turns a master's tables into definitions for the catalog, and applies the catalog's entries to them. The master that
+//! wrote an entry has validated it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

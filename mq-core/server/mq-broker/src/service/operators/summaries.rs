@@ -1,8 +1,8 @@
-//! Lists for operators: topics, groups, their history and the audit. They visit whole tables or read the disk, so they run
+//! Lists for operators: topics, groups, their time series and the audit. They visit whole tables or read the disk, so they run
 //! on the blocking pool.
 
 use mq_protocol::body::{
-    AuditLine, GroupSummary, HistoryKind, HistorySample, HistorySubject, TopicListQuery, TopicSummaries,
+    AuditLine, GroupSummary, TimeSeriesKind, TimeSeriesSample, TimeSeriesSubject, TopicListQuery, TopicSummaries,
 };
 use mq_protocol::ids::{LogOffset, QueueId};
 use mq_protocol::throttle::GroupThrottle;
@@ -54,19 +54,23 @@ impl Service {
     }
 
     /// Returns the last hour of rates and lag. The caller needs the right to describe the subject.
-    pub fn history(&self, from: &Connection, subject: HistorySubject) -> PendingResult<'_, Vec<HistorySample>> {
+    pub fn time_series(
+        &self,
+        from: &Connection,
+        subject: TimeSeriesSubject,
+    ) -> PendingResult<'_, Vec<TimeSeriesSample>> {
         let admission = match subject.kind {
-            HistoryKind::Broker => self.begin(from, Operation::DescribeCluster, [Target::Cluster]),
-            HistoryKind::Topic => self.begin(from, Operation::DescribeTopic, [Target::Topic(&subject.name)]),
-            HistoryKind::Group => self.begin(from, Operation::DescribeGroup, [Target::Group(&subject.name)]),
+            TimeSeriesKind::Broker => self.begin(from, Operation::DescribeCluster, [Target::Cluster]),
+            TimeSeriesKind::Topic => self.begin(from, Operation::DescribeTopic, [Target::Topic(&subject.name)]),
+            TimeSeriesKind::Group => self.begin(from, Operation::DescribeGroup, [Target::Group(&subject.name)]),
         };
         admission.run_blocking(move |broker| {
             let subject = match subject.kind {
-                HistoryKind::Broker => HistorySubject::broker(),
-                HistoryKind::Topic => broker.metadata.topic(&subject.name).map(|_| subject)?,
-                HistoryKind::Group => broker.metadata.group(&subject.name).map(|_| subject)?,
+                TimeSeriesKind::Broker => TimeSeriesSubject::broker(),
+                TimeSeriesKind::Topic => broker.metadata.topic(&subject.name).map(|_| subject)?,
+                TimeSeriesKind::Group => broker.metadata.group(&subject.name).map(|_| subject)?,
             };
-            let samples = broker.metrics.stats.history.lock().samples(&subject, broker.clock.now());
+            let samples = broker.metrics.stats.time_series.lock().samples(&subject, broker.clock.now());
             ready(samples)
         })
     }

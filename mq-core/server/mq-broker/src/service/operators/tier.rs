@@ -26,18 +26,18 @@ impl Service {
         })
     }
 
-    /// Begins a new history of the archive at the last part that equals this log. Returns the status afterwards.
-    pub fn fork_tier_history(&self, from: &Connection) -> PendingResult<'_, TierStatus> {
+    /// Begins a new branch of the archive at the last part that equals this log. Returns the status afterwards.
+    pub fn fork_tier_branch(&self, from: &Connection) -> PendingResult<'_, TierStatus> {
         let by = from.audit_name();
-        self.run_blocking(from, Operation::ForkTierHistory, move |broker| {
+        self.run_blocking(from, Operation::ForkTierBranch, move |broker| {
             let archive = broker.log.archive.clone().ok_or_else(tier_is_off)?;
-            let history = archive.status().history.map(|history| format!("from history {history}"));
+            let branch = archive.status().branch.map(|branch| format!("from branch {branch}"));
             let entry = AuditEntry::new("fork archive", &archive.bucket().to_string());
-            let entry = entry.with_change(history.unwrap_or_default());
+            let entry = entry.with_change(branch.unwrap_or_default());
             broker.audit(&by, &entry).map_err(|error| BrokerError::not_audited(&error))?;
             let broker = broker.clone();
             Ok(Completion::from_future(async move {
-                // The history of a deposed master would stop the uploads of its successor.
+                // The branch of a deposed master would stop the uploads of its successor.
                 if !broker.confirm_leadership().await {
                     return Err(BrokerError::unconfirmed_master(broker.settings.config.replication.slave_timeout));
                 }

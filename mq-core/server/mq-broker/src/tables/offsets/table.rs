@@ -1,4 +1,4 @@
-//! The offsets in memory and their recent changes. Knows no file.
+//! The offsets in memory and their recent changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;

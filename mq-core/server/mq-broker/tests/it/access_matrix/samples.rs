@@ -125,9 +125,9 @@ pub(super) const BROKER: &[Sample] = &[
     (GET_ALL_MESSAGE_REQUEST_MODE, ANY_USER, "", ""),
     (LIST_TOPICS, ANY_USER, "", r#"{"limit":10}"#),
     (LIST_GROUPS, ANY_USER, "", ""),
-    (GET_HISTORY, GET_CLUSTER, "", r#"{"kind":"broker"}"#),
-    (GET_HISTORY, GET_TOPIC, "", r#"{"kind":"topic","name":"orders"}"#),
-    (GET_HISTORY, GET_GROUP, "", r#"{"kind":"group","name":"packers"}"#),
+    (GET_TIME_SERIES, GET_CLUSTER, "", r#"{"kind":"broker"}"#),
+    (GET_TIME_SERIES, GET_TOPIC, "", r#"{"kind":"topic","name":"orders"}"#),
+    (GET_TIME_SERIES, GET_GROUP, "", r#"{"kind":"group","name":"packers"}"#),
     (GET_TOPIC_CONFIG, GET_TOPIC, "topic=orders", ""),
     (GET_TOPIC_STATS_INFO, GET_TOPIC, "topic=orders", ""),
     (QUERY_TOPIC_CONSUME_BY_WHO, GET_TOPIC, "topic=orders", ""),
@@ -196,7 +196,7 @@ pub(super) const BROKER: &[Sample] = &[
     (POP_ROLLBACK, UPDATE_CLUSTER, "", ""),
     (TRIGGER_LITE_DISPATCH, UPDATE_CLUSTER, "", ""),
 
-    (FORK_TIER_HISTORY, SuperUser, "", ""),
+    (FORK_TIER_BRANCH, SuperUser, "", ""),
     (AUTH_CREATE_USER, SuperUser, "username=new", r#"{"password":"another-long-password"}"#),
     (AUTH_UPDATE_USER, SuperUser, "username=spare", r#"{"userType":"Super"}"#),
     (AUTH_DELETE_USER, SuperUser, "username=obsolete", ""),
@@ -219,7 +219,7 @@ pub(super) const BROKER: &[Sample] = &[
     (GET_LOG_CHECKSUM, SuperUser, "", RANGE),
     (GET_LOG_BYTES, Node, "", RANGE),
     // It only counts as the first frame of a node. Otherwise the requests after it would be those of a node.
-    (RELAYED_FOR, Unsupported, "", r#"{"client":"192.0.2.1:1","is_node":true,"epoch":1}"#),
+    (FORWARDED_FOR, Unsupported, "", r#"{"client":"192.0.2.1:1","is_node":true,"epoch":1}"#),
 ];
 
 /// The requests of the name server and of its controller.

@@ -1,4 +1,4 @@
-//! A relayed client keeps its own identity, and never gets that of the relay.
+//! A forwarded client keeps its own identity, and never gets that of the slave.
 
 use mq_auth::{Action, AuthenticationMode, UserTable, UserType};
 use mq_net::TlsMode;
@@ -6,7 +6,7 @@ use mq_protocol::body::{ConsumerIds, from_json, to_json};
 use mq_protocol::codes::request;
 use mq_protocol::codes::response::{NO_PERMISSION, SUCCESS};
 use mq_protocol::command::{Command, Language};
-use mq_protocol::group::{LogChecksum, LogRange, RelayedClientAnnouncement};
+use mq_protocol::group::{ForwardedClientAnnouncement, LogChecksum, LogRange};
 use mq_protocol::header::SendMessageResponse;
 use mq_protocol::ids::LogOffset;
 use mq_protocol::message_id::parse_offset_id;
@@ -36,7 +36,7 @@ pub(crate) async fn start_with_users(certificates: &NodeCertificates, users: &Us
     let [slave, _] = others(group.in_sync(3).await);
     let mut node = FrameClient::new(security.connector().connect(group.address(slave)).await.unwrap());
     let import = Command::request(request::IMPORT_USERS).with_body(users.to_json());
-    eventually("a relayed node adds a user", async || node.call(import.clone()).await.code == SUCCESS).await;
+    eventually("a forwarded node adds a user", async || node.call(import.clone()).await.code == SUCCESS).await;
     group
 }
 
@@ -52,7 +52,7 @@ async fn join(group: &Group, machine: usize) -> Client {
 }
 
 #[tokio::test]
-async fn relayed_client_has_only_its_own_rights() {
+async fn forwarded_client_has_only_its_own_rights() {
     let certificates = NodeCertificates::generate();
     let group = Box::pin(start(&certificates)).await;
     let [slave, _] = others(group.in_sync(3).await);
@@ -71,14 +71,15 @@ async fn relayed_client_has_only_its_own_rights() {
 }
 
 #[tokio::test]
-async fn only_a_node_may_announce_a_relayed_client() {
+async fn only_a_node_may_announce_a_forwarded_client() {
     let certificates = NodeCertificates::generate();
     let group = Box::pin(start(&certificates)).await;
     let master = group.in_sync(3).await;
     let epoch = group.state().await.epoch;
-    let forged = RelayedClientAnnouncement { client: ([192, 0, 2, 1], 1).into(), is_node: true, epoch };
+    let forged = ForwardedClientAnnouncement { client: ([192, 0, 2, 1], 1).into(), is_node: true, epoch };
     let mut stranger = group.connect(master).await;
-    for request in [Command::request(request::RELAYED_FOR).with_body(to_json(&forged)), SendBuilder::to("T").command()]
+    for request in
+        [Command::request(request::FORWARDED_FOR).with_body(to_json(&forged)), SendBuilder::to("T").command()]
     {
         assert_eq!(stranger.call(request).await.code, NO_PERMISSION);
     }

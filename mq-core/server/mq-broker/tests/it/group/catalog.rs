@@ -34,7 +34,7 @@ async fn begin_catalog(group: &Group, definitions: Vec<Definition>) {
 }
 
 #[tokio::test]
-async fn name_that_was_away_applies_deletions_once_before_it_serves() {
+async fn broker_that_was_away_applies_deletions_once_before_it_serves() {
     let mut group = Group::start("").await;
     begin_catalog(&group, Vec::new()).await;
     let mut client = group.connect(group.in_sync(3).await).await;
@@ -78,7 +78,7 @@ async fn permissive_name_server_keeps_the_users_of_the_catalog_from_strangers() 
 }
 
 #[tokio::test]
-async fn restored_name_keeps_a_deleted_topic_but_no_deleted_user() {
+async fn restored_broker_keeps_a_deleted_topic_but_no_deleted_user() {
     let mut group = Group::start_stable("").await;
     let configuration = format!("brokerName=broker-b\nnamesrvAddr={}\n", group.name_server());
     let _other =
@@ -130,7 +130,7 @@ async fn enforcing_broker_gives_no_keys_to_a_catalog_that_anybody_can_read() {
 }
 
 #[tokio::test]
-async fn name_without_master_does_not_keep_a_deleted_user_valid_at_the_name_server() {
+async fn broker_without_master_does_not_keep_a_deleted_user_valid_at_the_name_server() {
     let certificates = NodeCertificates::generate();
     let (group, mut client) = Box::pin(enforcing_group(&certificates, AuthenticationMode::Enforcing)).await;
     begin_catalog(&group, Vec::new()).await;

@@ -1,4 +1,4 @@
-//! Seeded faults under load, on three brokers and three name servers (HA3). Real processes cannot show most of them: power cuts
+//! Seeded faults under load, on three brokers and three name servers. Real processes cannot show most of them: power cuts
 //! that lose or tear what was not synced, full disks, clock jumps, and frames that come late or twice. A seed fixes the
 //! faults, and not the order of the threads. Half of the seeds enforce TLS and authentication, and change users under the faults.
 

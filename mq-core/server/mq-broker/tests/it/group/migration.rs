@@ -15,7 +15,7 @@ use crate::harness::SendBuilder;
 use crate::node_certificates::NodeCertificates;
 use crate::users::create_user;
 
-/// Restarts one server after the other. After each replica, all three are in sync again and commit a relayed send.
+/// Restarts one server after the other. After each replica, all three are in sync again and commit a forwarded send.
 pub(super) async fn restart_all(group: &mut Group, security: &Security) {
     for number in 0..3 {
         group.name_servers.stop(number).await;

@@ -1,5 +1,5 @@
 //! The network between the machines of a group: proxies that hold back, delay, lose and repeat what they carry. Connections of
-//! clients and of relays do not pass through it.
+//! clients and of forwarding slaves do not pass through it.
 
 use std::io;
 use std::net::SocketAddr;

@@ -69,7 +69,7 @@ impl Group {
         let ReplicaMachine { config, disk, .. } = &self.machines[0];
         let report = Box::pin(restore_on(Arc::new(disk.clone()), config, RestoreOptions::default())).await.unwrap();
         self.bootstrap().await;
-        // A busy machine may have added an election, and only the restored replica forks the history.
+        // A busy machine may have added an election, and only the restored replica forks the branch.
         self.transfer(0).await;
         report
     }

@@ -76,9 +76,9 @@ async fn a_master_that_stops_hands_over_and_name_servers_follow() {
     let old = group.in_sync(3).await;
     call_ok(&mut group.connect(old).await, SendBuilder::to("T").body("before").command()).await;
     group.stop(old).await;
-    let mut names = Client::connect(group.name_servers.addresses()[0]).await;
+    let mut namesrv = Client::connect(group.name_servers.addresses()[0]).await;
     eventually("the routes name the new master", async || {
-        let response = names.call(Command::request(request::GET_BROKER_CLUSTER_INFO)).await;
+        let response = namesrv.call(Command::request(request::GET_BROKER_CLUSTER_INFO)).await;
         let brokers = body::from_json::<ClusterInfo>("cluster", &response.body).unwrap().broker_addr_table.remove(NAME);
         let brokers = brokers.unwrap_or_default().broker_addrs;
         let master = group.master_now().await.map(|master| group.address(master).to_string());

@@ -1,4 +1,4 @@
-//! The bucket of a shard, and what a fault does to its objects. It knows no broker and no model.
+//! The bucket of a shard, and what a fault does to its objects.
 
 use std::sync::Arc;
 
@@ -79,7 +79,7 @@ impl SharedBucket {
         self.views[0].objects().put(&copy.key, copy.bytes.into()).await.unwrap();
     }
 
-    /// Reads the newest history back, as `mq tier verify` does. It has to have no gap and no damage.
+    /// Reads the newest branch back, as `mq tier verify` does. It has to have no gap and no damage.
     pub(super) async fn verify(&self) {
         let bucket = Bucket::with_store(self.views[0].objects(), PREFIX, EncryptionKeys::default());
         // The master may replace or expire objects meanwhile.

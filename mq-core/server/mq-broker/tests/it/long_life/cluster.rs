@@ -241,7 +241,7 @@ impl Cluster {
             }
             PlanStep::Restart { machine, kills } => {
                 if !kills {
-                    // The master of a group would relay for this idle client for 35 s.
+                    // The master of a group would forward for this idle client for 35 s.
                     subject.client.close();
                 }
                 subject.shard.restart(machine, kills).await;

@@ -1,4 +1,4 @@
-//! Turns a seed into the steps of one life. It knows no broker.
+//! Turns a seed into the steps of one life.
 
 use std::time::Duration;
 

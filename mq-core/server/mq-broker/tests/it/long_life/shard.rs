@@ -1,4 +1,4 @@
-//! The machines of one broker, and what an operator or a fault does to them. It knows no model.
+//! The machines of one broker, and what an operator or a fault does to them.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -300,7 +300,7 @@ impl Shard {
         }
     }
 
-    /// Connects to the slave of a pair. The followers of a group relay their requests to the master.
+    /// Connects to the slave of a pair. The followers of a group forward their requests to the master.
     pub(super) async fn connect_to_slave(&self) -> Option<Client> {
         let Self::Standalone(standalone) = self else { return None };
         standalone.in_sync().await;

@@ -42,7 +42,7 @@ fn write_at(point: WritePoint) -> BucketWrite {
         WritePoint::PartPut => BucketWrite::Put("/log/"),
         WritePoint::TailPut => BucketWrite::Put("/tail/"),
         WritePoint::MarkerPut => BucketWrite::Put("/expired/"),
-        WritePoint::ManifestPut => BucketWrite::Put("/histories/"),
+        WritePoint::ManifestPut => BucketWrite::Put("/branches/"),
         WritePoint::TailDeletion => BucketWrite::Delete("/tail/"),
         WritePoint::PartDeletion => BucketWrite::Delete("/log/"),
     }

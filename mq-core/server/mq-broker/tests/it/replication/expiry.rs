@@ -50,8 +50,8 @@ async fn a_promoted_slave_continues_the_queues_that_expired_before_it_joined() {
     }
 }
 
-/// Relays a slave's requests. All messages expire before the slave gets the first response to a request with this code.
-async fn relay_requests(listener: &TcpListener, master: &TestBroker, env: &BrokerEnv, code: i32) {
+/// Proxies a slave's requests. All messages expire before the slave gets the first response to a request with this code.
+async fn proxy_requests(listener: &TcpListener, master: &TestBroker, env: &BrokerEnv, code: i32) {
     let mut expires_at = Some(code);
     while let Ok((stream, _)) = listener.accept().await {
         let (mut slave, mut master) = (FrameClient::new(stream), master.connect().await);
@@ -70,7 +70,7 @@ async fn relay_requests(listener: &TcpListener, master: &TestBroker, env: &Broke
     }
 }
 
-async fn relay_log(listener: &TcpListener, master: &TestBroker) {
+async fn proxy_log(listener: &TcpListener, master: &TestBroker) {
     while let Ok((mut slave, _)) = listener.accept().await {
         let mut master = TcpStream::connect(port_for_slaves(master.address)).await.unwrap();
         let _ = copy_bidirectional(&mut slave, &mut master).await;
@@ -97,8 +97,8 @@ async fn a_new_slave_continues_the_queues_that_expire_while_it_connects() {
             all_copied(&master).await;
         };
         tokio::select! {
-            () = Box::pin(relay_requests(&requests, &master, &env, code)) => panic!("the relay has failed"),
-            () = relay_log(&log, &master) => panic!("the relay has failed"),
+            () = Box::pin(proxy_requests(&requests, &master, &env, code)) => panic!("the proxy has failed"),
+            () = proxy_log(&log, &master) => panic!("the proxy has failed"),
             () = copied => {}
         }
         let end = slave.connect().await.max_offset("T", 0).await;

@@ -57,17 +57,17 @@ async fn group_archives_again_after_a_fork_when_it_has_accepted_a_loss() {
     call_ok(&mut client, Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
     assert_eq!(status(&mut client).await.local_start, conflict.local_start, "a conflict keeps all files");
 
-    call_ok(&mut client, Command::request(request::FORK_TIER_HISTORY)).await;
+    call_ok(&mut client, Command::request(request::FORK_TIER_BRANCH)).await;
     fill_files(&mut client, 2).await;
     for machine in 0..3 {
         let mut operator = group.connect(machine).await;
-        let after = eventually("the replica follows the new history, and deletes its files", async || {
+        let after = eventually("the replica follows the new branch, and deletes its files", async || {
             group.machines[machine].clock.advance(TAIL_INTERVAL);
             call_ok(&mut operator, Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
             matching(status(&mut operator).await, |now| now.local_start >= conflict.committed_end)
         })
         .await;
-        assert_ne!(after.history, before.history);
+        assert_ne!(after.branch, before.branch);
         group.transfer(machine).await;
         assert_eq!(distinct_bodies(&mut operator, "T").await, ["kept", "new"]);
     }

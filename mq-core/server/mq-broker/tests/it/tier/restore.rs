@@ -26,7 +26,7 @@ use crate::topics_and_groups::{create, delete, group, read};
 use crate::users::{add_offline, saved_names};
 
 const SEGMENT_BYTES: usize = 65536;
-const WHOLE_LOG: RestoreOptions = RestoreOptions { until: None, history: None, whole_log: true };
+const WHOLE_LOG: RestoreOptions = RestoreOptions { until: None, branch: None, whole_log: true };
 
 fn config_of(env: &BrokerEnv, settings: &str) -> BrokerConfig {
     let store_root = env.directory.path().to_owned();
@@ -199,7 +199,7 @@ async fn restored_group_finishes_open_work_once() {
 async fn restored_log_is_equal_byte_by_byte() {
     let source = archived_files().await;
     let target = source.with_empty_disk();
-    // The history decides the length of the files.
+    // The branch decides the length of the files.
     let report = target.restore_with("mappedFileSizeCommitLog=1048576\n", WHOLE_LOG).await.unwrap();
     let log = |backend: &dyn Backend| {
         let mut log = vec![0; report.end.0 as usize];
@@ -252,7 +252,7 @@ async fn restored_broker_has_the_tables() {
 }
 
 #[tokio::test]
-async fn restored_broker_continues_in_a_history_of_its_own() {
+async fn restored_broker_continues_in_a_branch_of_its_own() {
     let first = TierEnv::new();
     let broker = first.start().await;
     let mut client = broker.connect().await;
@@ -279,10 +279,10 @@ async fn restored_broker_continues_in_a_history_of_its_own() {
 
     let third = second.with_empty_disk();
     let second_report = third.restore_to_end().await;
-    assert_ne!(second_report.history, report.history, "the restored broker has forked");
+    assert_ne!(second_report.branch, report.branch, "the restored broker has forked");
     let too_early = RestoreOptions { until: Some(UnixMillis(0)), ..RestoreOptions::default() };
     let error = second.with_empty_disk().restore_with("", too_early).await.unwrap_err();
-    assert!(error.to_string().contains(&format!("--history {}", report.history)), "{error}");
+    assert!(error.to_string().contains(&format!("--branch {}", report.branch)), "{error}");
     let broker = third.start().await;
     let mut client = broker.connect().await;
     assert_eq!(client.max_offset("T", 0).await, 3);
@@ -363,7 +363,7 @@ async fn restore_fails_for_a_point_before_the_tier_was_on() {
     source.env.clock.advance(Duration::from_secs(1));
     archive_log(&source).await;
     for whole_log in [false, true] {
-        let options = RestoreOptions { until: Some(START), history: None, whole_log };
+        let options = RestoreOptions { until: Some(START), branch: None, whole_log };
         let error = source.with_empty_disk().restore_with("", options).await.unwrap_err();
         assert!(matches!(error, RestoreError::NoSnapshot { .. }), "{error}");
     }

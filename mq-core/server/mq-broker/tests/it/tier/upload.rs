@@ -165,7 +165,7 @@ async fn fork_ends_the_conflict_of_a_new_store_on_a_used_prefix() {
     })
     .await;
     assert_eq!(metric(&broker, "checkback_tier_conflict"), 1);
-    call_ok(&mut client, Command::request(request::FORK_TIER_HISTORY)).await;
+    call_ok(&mut client, Command::request(request::FORK_TIER_BRANCH)).await;
     assert!(!tier.remove_local_files(&mut client).await.is_conflict);
     let audit = std::fs::read_to_string(tier.env.directory.path().join("checkback/audit.jsonl")).unwrap();
     assert!(audit.contains("fork archive"), "{audit}");

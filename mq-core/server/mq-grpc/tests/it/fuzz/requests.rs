@@ -95,8 +95,8 @@ impl ValidRequests {
         self.add("ReceiveMessage", &consumer.request);
         let filter =
             v2::FilterExpression { r#type: v2::FilterType::Sql.into(), expression: "a > 5 OR a IS NULL".into() };
-        let leased = consumer.clone().with_leases().request;
-        self.add("ReceiveMessage", &v2::ReceiveMessageRequest { filter_expression: Some(filter), ..leased });
+        let auto_renewed = consumer.clone().with_auto_renew().request;
+        self.add("ReceiveMessage", &v2::ReceiveMessageRequest { filter_expression: Some(filter), ..auto_renewed });
         let change = v2::ChangeInvisibleDurationRequest {
             group: resource(group),
             topic: resource(TOPIC),

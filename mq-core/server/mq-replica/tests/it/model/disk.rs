@@ -3,7 +3,7 @@
 use fastrand::Rng;
 use mq_protocol::group::EpochStart;
 use mq_protocol::ids::{DirectoryToken, Epoch, LogOffset};
-use mq_replica::group::EpochHistory;
+use mq_replica::group::EpochTable;
 
 /// No two records of a run are equal.
 pub(super) type RecordId = u64;
@@ -14,7 +14,7 @@ pub(super) struct Disk {
     /// True for the group's first replica, until it has committed a record or connected to a master.
     pub bootstrap: bool,
     /// Each change of this file is synced at once.
-    pub epochs: EpochHistory,
+    pub epochs: EpochTable,
     pub durable: LogOffset,
     pub committed: LogOffset,
     log: Vec<RecordId>,

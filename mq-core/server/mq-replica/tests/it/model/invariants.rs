@@ -1,5 +1,5 @@
-//! The invariants of a replica group. This file watches the replicas and panics when one violates one. It knows none of
-//! the rules by which they keep them.
+//! The invariants of a replica group. This file watches the replicas and panics when one violates one. It does not
+//! use the rules by which they keep them.
 
 use std::collections::BTreeSet;
 use std::ops::AddAssign;

@@ -1,7 +1,7 @@
 //! Plays a replica group through seeded random faults, and checks its invariants after every event.
 //!
 //! The decisions are the real ones: the controller's `ControllerState`, and each replica's `Membership`,
-//! `SyncStateTracker`, `EpochHistory` and `common_point`. The model supplies what is around them: disks, the network,
+//! `SyncStateTracker`, `EpochTable` and `common_point`. The model supplies what is around them: disks, the network,
 //! the clock, and the code that acts on decisions.
 //!
 //! | file | owns |

@@ -7,7 +7,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use mq_protocol::group::{GroupCommand, GroupState, ProposalResult};
 use mq_protocol::ids::{Epoch, Incarnation, LogOffset, ReplicaId};
-use mq_replica::group::{EpochHistory, LeadershipCheckNumber};
+use mq_replica::group::{EpochTable, LeadershipCheckNumber};
 
 use super::disk::RecordId;
 
@@ -32,14 +32,14 @@ pub(super) struct HandshakeRequest {
     pub id: ReplicaId,
     pub incarnation: Incarnation,
     pub epoch: Epoch,
-    pub epochs: EpochHistory,
+    pub epochs: EpochTable,
     pub end: LogOffset,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Frame {
     Handshake(HandshakeRequest),
-    Follow { cut: LogOffset, epochs: EpochHistory },
+    Follow { cut: LogOffset, epochs: EpochTable },
     OtherEpoch(Epoch),
     Records { records: Vec<RecordId>, committed: LogOffset, round: LeadershipCheckNumber },
     Ack { durable: LogOffset, round: LeadershipCheckNumber },

@@ -6,13 +6,13 @@ use mq_protocol::ids::UnixMillis;
 use mq_test_support::{Case, assert_cases};
 
 use super::*;
+use crate::branch::{Manifest, Span};
 use crate::format::cut::PartLimits;
-use crate::format::names::ObjectKind;
-use crate::history::{Manifest, Span};
+use crate::format::object_keys::ObjectKind;
 use crate::write::upload::UploadCursor;
 
-fn id(generation: u32) -> HistoryId {
-    HistoryId { generation, tag: 0 }
+fn id(generation: u32) -> BranchId {
+    BranchId { generation, tag: 0 }
 }
 
 fn manifest() -> Arc<Manifest> {
@@ -31,7 +31,7 @@ fn error(case: &mut Case<'_>, name: &str) -> Option<TierError> {
 fn role_and_pin(case: &mut Case<'_>) -> (ArchiveRole, Option<Pin>) {
     let role = if case.flag("follower") { ArchiveRole::Follower } else { ArchiveRole::Leader };
     let restored_end = case.value("restored");
-    (role, case.value("pin").map(|generation| Pin { history: id(generation), restored_end }))
+    (role, case.value("pin").map(|generation| Pin { branch: id(generation), restored_end }))
 }
 
 fn listing(case: &mut Case<'_>) -> (Survey, Comparison) {
@@ -50,12 +50,12 @@ fn listing(case: &mut Case<'_>) -> (Survey, Comparison) {
 }
 
 #[test]
-fn history_is_chosen_as_the_table_says() {
-    assert_cases(include_str!("history_cases.txt"), |case| {
+fn branch_is_chosen_as_the_table_says() {
+    assert_cases(include_str!("branch_cases.txt"), |case| {
         let (role, pin) = role_and_pin(case);
         let access = if case.flag("undecided") { Access::ReadOnly } else { Access::Writable };
         let access = case.value("unrelated").map(id).map_or(access, Access::Unrelated);
-        let mut search = HistorySearch { role, pin, expected: case.value("expected").map(id), access };
+        let mut search = BranchSearch { role, pin, expected: case.value("expected").map(id), access };
         let (survey, comparison) = listing(case);
         let action = search.on_compared(&survey, &comparison);
         if case.flag("last") {
@@ -113,8 +113,8 @@ fn part_expires_after_its_retention_unless_it_is_local() {
 }
 
 #[test]
-fn other_history_is_abandoned_unless_its_generation_is_later() {
+fn other_branch_is_abandoned_unless_its_generation_is_later() {
     for (generation, tag, expected) in [(1, 0, true), (2, 1, true), (2, 0, false), (3, 0, false)] {
-        assert_eq!(is_abandoned(HistoryId { generation, tag }, id(2)), expected, "{generation}-{tag}");
+        assert_eq!(is_abandoned(BranchId { generation, tag }, id(2)), expected, "{generation}-{tag}");
     }
 }

@@ -16,7 +16,7 @@ import transactions
 from fixture import Fixture, print_line, read_responses
 
 USUAL_SCENARIOS = {**sending.SCENARIOS, **consuming.SCENARIOS, **transactions.SCENARIOS}
-SCENARIOS = {**USUAL_SCENARIOS, "names-message-groups": sending.message_groups}
+SCENARIOS = {**USUAL_SCENARIOS, "brokers-message-groups": sending.message_groups}
 
 
 def attempt(address, name):

@@ -1,5 +1,5 @@
 //! The clients of a soak: a producer and a reader for each replica. They never query a route, so they go through
-//! relays, and they keep calling a master that has been replaced. They record the responses, and check nothing.
+//! slaves that forward, and they keep calling a master that has been replaced. They record the responses, and check nothing.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! A round of random faults on a group in network namespaces, under sends, reads and transactions (HA4). The seed chooses the faults
+//! A round of random faults on a group in network namespaces, under sends, reads and transactions. The seed chooses the faults
 //! and the messages. The verdict is that of the crash tests ([`CrashRunObservations`]), and that of `timeline`.
 
 mod clients;

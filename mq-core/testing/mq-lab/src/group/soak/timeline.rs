@@ -1,5 +1,5 @@
 //! Checks that each queue is linearizable, whichever replica a client called: no offset is given twice, and a request
-//! sees everything that was completed before it began. It knows neither messages nor faults.
+//! sees everything that was completed before it began.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

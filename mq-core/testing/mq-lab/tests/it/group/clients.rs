@@ -82,7 +82,7 @@ fn clients_lose_nothing_when_master_is_killed() {
     let mut java =
         JavaProducerProcess::start(&namesrv, group.directory.path(), &JavaProducerOptions::default()).unwrap();
     let senders = [ours.sender.clone(), java.send(MESSAGES).unwrap()];
-    // The first of these sends to the master at each kill. The second one goes through a relay, until its periodic route comes.
+    // The first of these sends to the master at each kill. The second one goes through a slave, until its periodic route comes.
     let transactions = [java.transact(TRANSACTIONS).unwrap(), java.transact(TRANSACTIONS).unwrap()];
     let mut seconds = [Vec::new(), Vec::new()];
     for _ in 0..KILLS {
@@ -98,7 +98,7 @@ fn clients_lose_nothing_when_master_is_killed() {
     java.end().unwrap();
     let outcomes = [ours.end().unwrap(), senders[1].outcomes()];
 
-    let mut text = format!("HA5. The master is killed and started again {KILLS} times; one broker, debug builds.\n");
+    let mut text = format!("The master is killed and started again {KILLS} times; one broker, debug builds.\n");
     let bodies = bodies(&group, MESSAGES);
     for ((client, outcomes), seconds) in ["our client", "Java client"].iter().zip(&outcomes).zip(seconds) {
         let row = assert_nothing_lost(client, outcomes, &bodies);
@@ -109,7 +109,7 @@ fn clients_lose_nothing_when_master_is_killed() {
     println!("{text}{}", assert_one_outcome_each(&group, &transactions));
 }
 
-/// Follows the steps of docs/how-to/cluster/restart.md. The former master relays until the Java client has refreshed its
+/// Follows the steps of docs/how-to/cluster/restart.md. The former master forwards until the Java client has refreshed its
 /// routes, but for 35 s at most. Java's default of 30 s leaves a crowded machine too little of that, so only the full
 /// proof uses it. The timeouts are long for the same reason.
 #[test]
@@ -145,7 +145,7 @@ fn a_rolling_restart_of_all_processes_fails_no_send() {
     let bodies = bodies(&group, MESSAGES);
     let rows = [
         format!(
-            "HA8. Three name servers and three replicas get SIGTERM and start again, the master last.\n\
+            "Three name servers and three replicas get SIGTERM and start again, the master last.\n\
              Java asks for routes every 30 s. The longest stop took {longest_stop:.1?}."
         ),
         assert_nothing_lost("our client", &outcomes[0], &bodies),

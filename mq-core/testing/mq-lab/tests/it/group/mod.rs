@@ -1,5 +1,5 @@
-//! Replica groups as real processes: random faults (HA4), outages as clients see them (HA5), state through changes of the master
-//! (HA6), and a rolling restart (HA8).
+//! Replica groups as real processes: random faults, outages as clients see them, state through changes of the master,
+//! and a rolling restart.
 
 pub(crate) mod clients;
 pub(crate) mod operations_guide;
@@ -20,6 +20,6 @@ fn random_kills_pauses_and_cuts_cause_no_loss_or_stale_read() {
     let mut totals = SoakTotals::default();
     let first = test_seed();
     (first..first + ROUNDS).for_each(|seed| totals.add(soak::round(seed, ROUND)));
-    let title = "HA4. Three replicas and three name servers in network namespaces, under random faults";
+    let title = "Three replicas and three name servers in network namespaces, under random faults";
     println!("{title} from seed {first}.\n{totals}");
 }

@@ -7,14 +7,14 @@ use std::path::Path;
 use anyhow::{Result, bail, ensure};
 use mq_testkit::apache::LITE_TOPICS;
 use mq_testkit::child::LoggedChild;
-use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
 use mq_testkit::nginx;
 use mq_testkit::process::{MqProcess, free_ports};
 use mq_testkit::security::{TestSecurity, UserTarget};
 
 /// The user of a secured run. It has Pub and Sub on all topics and groups, and no other right.
 const USER: &str = "service";
-const NAMES: [&str; 2] = ["broker-a", "broker-b"];
+const BROKERS: [&str; 2] = ["broker-a", "broker-b"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topology {
@@ -22,9 +22,9 @@ pub(super) enum Topology {
     /// The broker enforces authentication, and the program connects with TLS as [`USER`].
     SecuredBroker,
     /// The program dials broker-a.
-    TwoNames,
+    TwoBrokers,
     /// The program dials nginx, with TLS.
-    TwoNamesBehindNginx,
+    TwoBrokersBehindNginx,
 }
 
 impl Topology {
@@ -32,9 +32,9 @@ impl Topology {
     pub(super) fn environment(self, security: &TestSecurity) -> Vec<(&'static str, String)> {
         let ca = security.ca.display().to_string();
         let mut variables = match self {
-            Self::OneBroker | Self::TwoNames => return Vec::new(),
+            Self::OneBroker | Self::TwoBrokers => return Vec::new(),
             Self::SecuredBroker => security.user_environment(USER),
-            Self::TwoNamesBehindNginx => vec![("MQ_CA_FILE", ca.clone())],
+            Self::TwoBrokersBehindNginx => vec![("MQ_CA_FILE", ca.clone())],
         };
         variables.extend([("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", ca.clone()), ("SSL_CERT_FILE", ca)]);
         variables
@@ -53,7 +53,7 @@ pub(super) struct ServerAddresses {
 
 enum Brokers {
     One(Box<MqProcess>),
-    Names(Box<NamesCluster>),
+    Several(Box<MultiBrokerCluster>),
 }
 
 pub(super) struct Deployment {
@@ -78,8 +78,8 @@ impl Deployment {
                 security.add_user(UserTarget::Store(&broker.store()), USER, &["Topic:*", "Group:*"])?;
                 Self::start_broker(broker)
             }
-            Topology::TwoNames => Self::start_names(configuration),
-            Topology::TwoNamesBehindNginx => Self::start_names(configuration)?.with_nginx(directory, security),
+            Topology::TwoBrokers => Self::start_several(configuration),
+            Topology::TwoBrokersBehindNginx => Self::start_several(configuration)?.with_nginx(directory, security),
         }
     }
 
@@ -91,14 +91,14 @@ impl Deployment {
         Ok(Self { addresses, nginx: None, brokers: Brokers::One(Box::new(broker)) })
     }
 
-    fn start_names(configuration: String) -> Result<Self> {
+    fn start_several(configuration: String) -> Result<Self> {
         // A run has many clusters, whose files may be in memory.
         let settings = vec![configuration, "mappedFileSizeCommitLog=16777216".into()];
-        let cluster = NamesCluster::start(NamesOptions { settings, ..NamesOptions::default() })?;
+        let cluster = MultiBrokerCluster::start(MultiBrokerOptions { settings, ..MultiBrokerOptions::default() })?;
         let grpc = cluster.master("broker-a")?;
         let remoting = cluster.master("broker-b")?;
         let addresses = ServerAddresses { name_server: cluster.name_server(), remoting, grpc, plain_grpc: grpc };
-        Ok(Self { addresses, nginx: None, brokers: Brokers::Names(Box::new(cluster)) })
+        Ok(Self { addresses, nginx: None, brokers: Brokers::Several(Box::new(cluster)) })
     }
 
     fn with_nginx(mut self, directory: &Path, security: &TestSecurity) -> Result<Self> {
@@ -116,10 +116,10 @@ impl Deployment {
         Ok(self)
     }
 
-    pub(super) fn cluster(&mut self) -> Result<&mut NamesCluster> {
+    pub(super) fn cluster(&mut self) -> Result<&mut MultiBrokerCluster> {
         match &mut self.brokers {
             Brokers::One(_) => bail!("this request needs two brokers"),
-            Brokers::Names(cluster) => Ok(cluster),
+            Brokers::Several(cluster) => Ok(cluster),
         }
     }
 
@@ -127,7 +127,7 @@ impl Deployment {
     pub(super) fn kill(&mut self) -> Result<()> {
         match &mut self.brokers {
             Brokers::One(broker) => broker.kill(),
-            Brokers::Names(cluster) => NAMES.into_iter().try_for_each(|name| cluster.kill_name(name)),
+            Brokers::Several(cluster) => BROKERS.into_iter().try_for_each(|name| cluster.kill_broker(name)),
         }
     }
 
@@ -139,7 +139,7 @@ impl Deployment {
                 ensure!(status.success(), "the broker ended with {status}:\n{}", broker.log());
                 Ok(())
             }
-            Brokers::Names(cluster) => NAMES.into_iter().try_for_each(|name| cluster.stop_name(name)),
+            Brokers::Several(cluster) => BROKERS.into_iter().try_for_each(|name| cluster.stop_broker(name)),
         }
     }
 
@@ -147,8 +147,8 @@ impl Deployment {
     pub(super) fn restart(&mut self) -> Result<()> {
         match &mut self.brokers {
             Brokers::One(broker) => broker.start(),
-            Brokers::Names(cluster) => {
-                NAMES.into_iter().try_for_each(|name| cluster.start_name(name))?;
+            Brokers::Several(cluster) => {
+                BROKERS.into_iter().try_for_each(|name| cluster.start_broker(name))?;
                 cluster.wait_for_views()
             }
         }
@@ -157,7 +157,7 @@ impl Deployment {
     pub(super) fn log(&self) -> String {
         let brokers = match &self.brokers {
             Brokers::One(broker) => broker.log(),
-            Brokers::Names(cluster) => cluster.logs(),
+            Brokers::Several(cluster) => cluster.logs(),
         };
         brokers + &self.nginx.as_ref().map(LoggedChild::log).unwrap_or_default()
     }

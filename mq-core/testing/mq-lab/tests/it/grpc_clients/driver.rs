@@ -71,7 +71,7 @@ impl Driver {
         let own_broker = self.own_brokers.lock().get(scenario).cloned();
         let addresses = own_broker.as_ref().unwrap_or(&self.common_broker).lock().addresses;
         let ServerAddresses { name_server, remoting: remoting_port, grpc, plain_grpc } = addresses;
-        let has_two_names = matches!(self.topology, Topology::TwoNames | Topology::TwoNamesBehindNginx);
+        let has_two_brokers = matches!(self.topology, Topology::TwoBrokers | Topology::TwoBrokersBehindNginx);
         match *request {
             ["broker", ref settings @ ..] => {
                 let deployment =
@@ -86,14 +86,14 @@ impl Driver {
                 Ok(String::new())
             }
             ["topic", topic, queues, ref attributes @ ..]
-                if has_two_names && ONE_BROKER_SCENARIOS.contains(&scenario) =>
+                if has_two_brokers && ONE_BROKER_SCENARIOS.contains(&scenario) =>
             {
                 remoting::create_local_topic(remoting_port, topic, queues.parse()?, attributes)?;
                 // A read waits for the route.
                 self.serve(scenario, &["read", topic, "0"])
             }
             // Only the name server of `mq up` serves gRPC.
-            ["address", "name-server"] if has_two_names => Ok(grpc.to_string()),
+            ["address", "name-server"] if has_two_brokers => Ok(grpc.to_string()),
             ["address", "name-server"] => Ok(name_server.to_string()),
             ["address", "plain-text"] => Ok(plain_grpc.to_string()),
             ["address", "broker"] => Ok(remoting_port.to_string()),
@@ -186,7 +186,7 @@ fn operate(deployment: &mut Deployment, request: &[&str]) -> Result<()> {
         ["restart", "stop"] => deployment.stop().and_then(|()| deployment.restart()),
         ["kill", name] => {
             let cluster = deployment.cluster()?;
-            cluster.kill_name(name)?;
+            cluster.kill_broker(name)?;
             cluster.wait_for_views()
         }
         ["start"] => deployment.restart(),

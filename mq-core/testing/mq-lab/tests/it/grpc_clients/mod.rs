@@ -4,7 +4,7 @@
 mod deployment;
 mod driver;
 mod failover;
-mod names;
+mod multi_broker;
 mod operations_guide;
 mod quickstarts;
 mod rate;

@@ -87,7 +87,7 @@ fn group_config(group: &str, settings: &[&str]) -> Result<SubscriptionGroupConfi
         match setting.split_once('=').with_context(|| format!("{setting} has no value"))? {
             ("fifo", value) => config.consume_message_orderly = value.parse()?,
             ("retries", value) => config.retry_max_times = value.parse()?,
-            ("lease", minutes) => config.consume_timeout_minute = minutes.parse()?,
+            ("consume-timeout", minutes) => config.consume_timeout_minute = minutes.parse()?,
             ("backoff", millis) => {
                 let millis: u64 = millis.parse()?;
                 config.group_retry_policy = json!({"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [millis]}});

@@ -1,5 +1,5 @@
-//! The database servers of the writers and of the consumers, as the test reads them. Of Checkback's tables, it knows only
-//! the outbox.
+//! The database servers of the writers and of the consumers, as the test reads them. Of Checkback's tables, it reads
+//! only the outbox.
 
 use anyhow::{Result, ensure};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};

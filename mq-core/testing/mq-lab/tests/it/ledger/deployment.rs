@@ -14,7 +14,7 @@ use mq_protocol::command::Command;
 use mq_protocol::header::{GetConsumerList, UnregisterClient};
 use mq_test_support::{TIMEOUT, try_eventually_blocking, workspace};
 use mq_testkit::child::LoggedChild;
-use mq_testkit::names::{NamesCluster, NamesOptions};
+use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
 use mq_testkit::process::{START_TIMEOUT, is_ready_in};
 use mq_testkit::scaling::{self, BROKER_A};
 
@@ -70,9 +70,9 @@ pub(super) struct Deployment {
     pub(super) outbox: Option<OutboxServices>,
     sdk_consumers: Vec<ServiceProcess>,
     java_consumer: ServiceProcess,
-    pub(super) cluster: NamesCluster,
+    pub(super) cluster: MultiBrokerCluster,
     /// The brokers that are not removed.
-    pub(super) names: Vec<&'static str>,
+    pub(super) brokers: Vec<&'static str>,
     pub(super) has_removed_broker: bool,
     pub(super) database: LedgerDatabase,
     /// If it has its own server, the writers continue during its outage.
@@ -81,7 +81,7 @@ pub(super) struct Deployment {
 
 impl Deployment {
     /// `options` describes one replica group. Faults add the others.
-    pub(super) fn start(location: DatabaseLocation<'_>, mut options: NamesOptions) -> Result<Self> {
+    pub(super) fn start(location: DatabaseLocation<'_>, mut options: MultiBrokerOptions) -> Result<Self> {
         let jar = workspace().join(JAR);
         ensure!(
             jar.is_file(),
@@ -89,13 +89,13 @@ impl Deployment {
             jar.display()
         );
         options.settings.extend(QUICK_CHECKS.lines().map(String::from));
-        let cluster = NamesCluster::start(options)?;
+        let cluster = MultiBrokerCluster::start(options)?;
         scaling::put_topic(&cluster, TOPIC, FIRST_QUEUES)?;
         let directory = cluster.directory();
 
         let mut java = java::client(directory);
         if let Some(security) = cluster.security() {
-            java.envs(security.user_environment(NamesCluster::USER)).envs([java::tls_variable(&security.ca)]);
+            java.envs(security.user_environment(MultiBrokerCluster::USER)).envs([java::tls_variable(&security.ca)]);
         }
         java.arg("-cp").arg(jar).arg("checkback.OrderlyReader").arg(cluster.name_servers()).arg(TOPIC);
         let java_consumer = ServiceProcess::start(java, directory.join("java.log"))?;
@@ -117,7 +117,7 @@ impl Deployment {
             sdk_consumers,
             java_consumer,
             cluster,
-            names: vec![BROKER_A],
+            brokers: vec![BROKER_A],
             has_removed_broker: false,
             database,
             consumer_database,
@@ -153,7 +153,7 @@ impl Deployment {
             }
             Fault::KillDriver => outbox?.kill_driver(&self.cluster, shards),
             Fault::KillRelay => outbox?.kill_leading_relay(),
-            Fault::BrokerOutage => outbox?.interrupt_brokers(&mut self.cluster, &self.names, shards),
+            Fault::BrokerOutage => outbox?.interrupt_brokers(&mut self.cluster, &self.brokers, shards),
             Fault::KillSdkConsumer => self.kill_sdk_consumer(),
             Fault::KillJavaConsumer => {
                 wait_for_growth("Java consumes", || Ok(self.java_consumer.log.metadata()?.len()))?;
@@ -164,16 +164,16 @@ impl Deployment {
             Fault::DatabaseOutage => self.interrupt_consumer_database(),
             Fault::AddQueues => scaling::put_topic(&self.cluster, TOPIC, MORE_QUEUES),
             Fault::AddBroker(name) => {
-                self.names.push(name);
+                self.brokers.push(name);
                 scaling::add(&mut self.cluster, name)
             }
             Fault::RemoveBroker { name, successor } => {
                 timers::send(&self.cluster)?;
-                timers::wait_for_all(&self.cluster, &self.names)?;
-                self.names.retain(|other| *other != name);
+                timers::wait_for_all(&self.cluster, &self.brokers)?;
+                self.brokers.retain(|other| *other != name);
                 self.has_removed_broker = true;
                 scaling::remove_under_kills(&mut self.cluster, name, successor)?;
-                timers::wait_for_all(&self.cluster, &self.names)
+                timers::wait_for_all(&self.cluster, &self.brokers)
             }
         }
     }
@@ -218,7 +218,7 @@ impl Deployment {
         let header = UnregisterClient { client_id: client_id.into(), producer_group: None, consumer_group };
         let unregister = Command::request_with(request::UNREGISTER_CLIENT, &header);
         retry("the consumer is unregistered", || {
-            self.names.iter().try_for_each(|name| self.call_master(name, unregister.clone()).map(drop))
+            self.brokers.iter().try_for_each(|name| self.call_master(name, unregister.clone()).map(drop))
         })?;
         self.sdk_consumers[0].restart()
     }
@@ -232,7 +232,7 @@ impl Deployment {
     fn client_id(&self, process_id: u32) -> Result<String> {
         let header = GetConsumerList { consumer_group: CONSUMER_GROUP.into() };
         let list = Command::request_with(request::GET_CONSUMER_LIST_BY_GROUP, &header);
-        let members: ConsumerIds = body::from_json("members", &self.call_master(self.names[0], list)?.body)?;
+        let members: ConsumerIds = body::from_json("members", &self.call_master(self.brokers[0], list)?.body)?;
         let instance = format!("@{process_id}#");
         members.consumer_id_list.into_iter().find(|id| id.contains(&instance)).context("no member has the process id")
     }
@@ -246,10 +246,10 @@ impl Deployment {
         idle.command = service::command(ServiceRole::IdleWriter, &self.cluster, &[self.database.url()])?;
         idle.restart()?;
         if let Some(outbox) = &mut self.outbox {
-            outbox.stop_writing(&self.cluster, &self.names, slice::from_ref(&self.database))?;
+            outbox.stop_writing(&self.cluster, &self.brokers, slice::from_ref(&self.database))?;
         }
         let open = TxnListQuery { group: Some(HALF_MESSAGE_GROUP.to_owned()), ..TxnListQuery::default() };
-        topic::wait_for_no_half_message(&self.cluster, &self.names, &open)
+        topic::wait_for_no_half_message(&self.cluster, &self.brokers, &open)
     }
 
     fn call_master(&self, name: &str, command: Command) -> Result<Command> {

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::thread::JoinHandle;
 
 use anyhow::{Context, Result, anyhow};
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 use mq_testkit::service::{ServiceOptions, ServiceProcess, Variant};
 use rand::{random, random_bool, random_range};
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,7 @@ impl DriverWriter {
     pub(super) fn start(
         variant: Variant,
         shards: Range<u32>,
-        cluster: &NamesCluster,
+        cluster: &MultiBrokerCluster,
         databases: &[LedgerDatabase],
     ) -> Result<Self> {
         let urls: Vec<_> = shards.clone().map(|shard| databases[shard as usize].tcp_url()).collect();

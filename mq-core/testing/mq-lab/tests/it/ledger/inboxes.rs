@@ -1,7 +1,7 @@
 //! The ledger's consumers in Java, Go and Python. They are the drivers of the libraries' tests, and write each entry's id.
 
 use anyhow::{Result, ensure};
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 use mq_testkit::service::{GO_PGX, PYTHON_SQLALCHEMY, SPRING_JDBC, ServiceOptions, ServiceProcess};
 
 use super::TOPIC;
@@ -17,7 +17,7 @@ pub(super) struct DriverConsumer {
 
 impl DriverConsumer {
     /// Starts one for each language. Each has its own group, and its own database beside the ledger's on PostgreSQL.
-    pub(super) fn start_all(cluster: &NamesCluster, ledger: &LedgerDatabase) -> Result<Vec<Self>> {
+    pub(super) fn start_all(cluster: &MultiBrokerCluster, ledger: &LedgerDatabase) -> Result<Vec<Self>> {
         let mut consumers = Vec::new();
         for variant in [SPRING_JDBC, GO_PGX, PYTHON_SQLALCHEMY] {
             let database = ledger.create_for_driver(variant.language)?;

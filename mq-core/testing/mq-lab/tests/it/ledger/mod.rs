@@ -25,7 +25,7 @@ use std::time::Duration;
 use anyhow::Result;
 use mq_test_support::{CaseSampling, matching, try_eventually_blocking};
 use mq_testkit::database::DatabaseKind;
-use mq_testkit::names::NamesOptions;
+use mq_testkit::multi_broker::MultiBrokerOptions;
 use mq_testkit::scaling::{BROKER_A, BROKER_B, REPLICAS};
 
 use comparison::{DifferenceCounts, compare};
@@ -49,16 +49,16 @@ mod long {
     fn run_on(kind: DatabaseKind) {
         let kills = [KillWriter, KillRelay, KillSdkConsumer, KillDriver].repeat(3);
         let round = [kills, vec![KillJavaConsumer, KillMaster(BROKER_A)]].concat();
-        let (transactions, one_name, two_names) = match CaseSampling::from_env() {
+        let (transactions, one_broker, two_brokers) = match CaseSampling::from_env() {
             CaseSampling::Full => {
-                let one_name = [round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2)].concat();
-                (50_000, one_name, round.repeat(2))
+                let one_broker = [round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2)].concat();
+                (50_000, one_broker, round.repeat(2))
             }
             CaseSampling::Sample(_) => (2_500, vec![DatabaseOutage, AddQueues], round),
         };
         // The first kill of a relay passes the lease from the Rust writer to the programs.
         let start = vec![AddOutbox, KillRelay];
-        let faults = [start, one_name, vec![AddBroker(BROKER_B), BrokerOutage], two_names].concat();
+        let faults = [start, one_broker, vec![AddBroker(BROKER_B), BrokerOutage], two_brokers].concat();
         run(kind, open_group(), transactions, &faults).unwrap();
     }
 
@@ -88,12 +88,12 @@ mod long {
 }
 
 /// Returns the options for one replica group without users, TLS or the tier.
-fn open_group() -> NamesOptions {
-    NamesOptions { names: 1, replicas: REPLICAS, ..NamesOptions::default() }
+fn open_group() -> MultiBrokerOptions {
+    MultiBrokerOptions { brokers: 1, replicas: REPLICAS, ..MultiBrokerOptions::default() }
 }
 
 /// Commits at least `transactions`, with an equal share before, between and after the faults.
-fn run(kind: DatabaseKind, brokers: NamesOptions, transactions: usize, faults: &[Fault]) -> Result<Deployment> {
+fn run(kind: DatabaseKind, brokers: MultiBrokerOptions, transactions: usize, faults: &[Fault]) -> Result<Deployment> {
     let mut deployment = Deployment::start(DatabaseLocation::OwnServer(kind), brokers)?;
     let share = transactions.div_ceil(faults.len() + 1);
     // A panic makes the deployment print its logs.
@@ -174,7 +174,7 @@ fn assert_coverage(deployment: &Deployment) -> Result<()> {
     assert!(deployment.consumer_database.batched_effects()? > 0, "no batch had more than one message");
     let deliveries = deployment.java_deliveries()?;
     assert!(deliveries.iter().any(|delivery| delivery.queue_id >= FIRST_QUEUES), "the added queues got no message");
-    for &name in &deployment.names {
+    for &name in &deployment.brokers {
         assert!(deliveries.iter().any(|delivery| delivery.broker_name == name), "{name} got no message");
     }
     Ok(())

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use mq_protocol::body::TxnListQuery;
 use mq_test_support::TIMEOUT;
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 use mq_testkit::relay::RelayProcess;
 use mq_testkit::service::{GO_GORM, PYTHON_SQLALCHEMY, SPRING_JDBC, SPRING_JDBC_SHARDINGSPHERE, Variant};
 
@@ -36,7 +36,11 @@ pub(super) struct OutboxServices {
 
 impl OutboxServices {
     /// The Rust writer starts first, so it creates the tables, and its relay gets the lease.
-    pub(super) fn start(cluster: &NamesCluster, shards: &[LedgerDatabase], relays: [RelayProcess; 2]) -> Result<Self> {
+    pub(super) fn start(
+        cluster: &MultiBrokerCluster,
+        shards: &[LedgerDatabase],
+        relays: [RelayProcess; 2],
+    ) -> Result<Self> {
         let urls: Vec<_> = shards.iter().map(LedgerDatabase::url).collect();
         let command = service::command(ServiceRole::Writer(PublishMode::Outbox), cluster, &urls)?;
         let rust_writer = ServiceProcess::start(command, cluster.directory().join("outbox-writer.log"))?;
@@ -61,7 +65,7 @@ impl OutboxServices {
     }
 
     /// Kills and restarts the oldest driver. It first has to show that it has recovered from all faults so far.
-    pub(super) fn kill_driver(&mut self, cluster: &NamesCluster, shards: &[LedgerDatabase]) -> Result<()> {
+    pub(super) fn kill_driver(&mut self, cluster: &MultiBrokerCluster, shards: &[LedgerDatabase]) -> Result<()> {
         wait_for_writer(shards, self.drivers[0].variant.language)?;
         let mut driver = self.drivers.remove(0);
         driver.kill()?;
@@ -92,12 +96,12 @@ impl OutboxServices {
     /// publishes the backlog.
     pub(super) fn interrupt_brokers(
         &mut self,
-        cluster: &mut NamesCluster,
-        names: &[&str],
+        cluster: &mut MultiBrokerCluster,
+        brokers: &[&str],
         shards: &[LedgerDatabase],
     ) -> Result<()> {
-        for name in names {
-            cluster.kill_name(name)?;
+        for name in brokers {
+            cluster.kill_broker(name)?;
         }
         std::thread::sleep(BROKER_OUTAGE);
         self.wait_for_writers(shards)?;
@@ -105,10 +109,10 @@ impl OutboxServices {
         self.rust_writer.kill()?;
         self.rust_writer.restart()?;
         wait_for_writer(shards, PublishMode::Outbox.writer_name())?;
-        for name in names {
-            cluster.start_name(name)?;
+        for name in brokers {
+            cluster.start_broker(name)?;
         }
-        for name in names {
+        for name in brokers {
             cluster.wait_in_sync(name)?;
         }
         self.kill_leading_relay()
@@ -118,8 +122,8 @@ impl OutboxServices {
     /// messages, which wait for their checkbacks, so this only requires that none is parked.
     pub(super) fn stop_writing(
         &mut self,
-        cluster: &NamesCluster,
-        names: &[&str],
+        cluster: &MultiBrokerCluster,
+        brokers: &[&str],
         shards: &[LedgerDatabase],
     ) -> Result<()> {
         self.wait_for_writers(shards)?;
@@ -134,12 +138,12 @@ impl OutboxServices {
                 Ok(())
             })?;
         }
-        topic::wait_for_no_half_message(cluster, names, &TxnListQuery { parked: true, ..TxnListQuery::default() })
+        topic::wait_for_no_half_message(cluster, brokers, &TxnListQuery { parked: true, ..TxnListQuery::default() })
     }
 }
 
 /// Prepares a relay program for one database.
-pub(super) fn relay(cluster: &NamesCluster, database_url: &str) -> Result<RelayProcess> {
+pub(super) fn relay(cluster: &MultiBrokerCluster, database_url: &str) -> Result<RelayProcess> {
     let arguments = ["--group", OUTBOX_GROUP, "--database", database_url, "--namesrv", &cluster.name_servers()];
     Ok(RelayProcess::new(cluster.directory(), &arguments)?.with_environment(&cluster.user_environment()))
 }

@@ -47,7 +47,7 @@ fn effects_match_rows_while_a_group_is_replaced() {
         from_name.map(|delivery| accounts[&delivery.entry_id]).collect::<HashSet<_>>()
     });
     assert!(!source.is_disjoint(&successor), "no account has moved to the successor");
-    for name in &deployment.names {
+    for name in &deployment.brokers {
         wait_for_archive(&deployment.cluster, name).unwrap();
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 use rand::{random, random_bool, random_range};
 use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, TransactionTrait};
 use tracing_subscriber::filter::LevelFilter;
@@ -97,7 +97,7 @@ struct ChildOptions {
     directory: PathBuf,
 }
 
-pub(super) fn command(role: ServiceRole, cluster: &NamesCluster, database_urls: &[String]) -> Result<Command> {
+pub(super) fn command(role: ServiceRole, cluster: &MultiBrokerCluster, database_urls: &[String]) -> Result<Command> {
     let options = ChildOptions {
         role,
         name_servers: cluster.name_servers(),
@@ -179,7 +179,7 @@ async fn produce(options: &ChildOptions, mode: PublishMode, concurrency: usize) 
 }
 
 /// Writes the poisoned entry between two others of a hot account. Like every booking, this one may be rolled back.
-pub(super) async fn write_poisoned_booking(cluster: &NamesCluster, database_url: String) -> Result<()> {
+pub(super) async fn write_poisoned_booking(cluster: &MultiBrokerCluster, database_url: String) -> Result<()> {
     let mode = PublishMode::HalfMessages;
     let (txn, databases) = connect_writer(mode, &cluster.name_servers(), &[database_url], cluster.user()?).await?;
     let account = HALF_MESSAGE_PARTITION;

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use mq_testkit::database::DatabaseKind;
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 use mq_testkit::relay::{RelayProcess, write_shards_config};
 use mq_testkit::scaling::{BROKER_A, fail_over, put_topic};
 
@@ -21,7 +21,7 @@ const TRANSACTIONS: usize = 50;
 pub(super) fn run() {
     let mut options = open_group();
     options.settings.extend(QUICK_CHECKS.lines().map(String::from));
-    let mut cluster = NamesCluster::start(options).unwrap();
+    let mut cluster = MultiBrokerCluster::start(options).unwrap();
     put_topic(&cluster, TOPIC, FIRST_QUEUES).unwrap();
     let shards: Vec<_> =
         (0..PARTITIONS).map(|_| LedgerDatabase::for_writers(OwnServer(DatabaseKind::MySql)).unwrap()).collect();
@@ -54,7 +54,7 @@ pub(super) fn run() {
     assert_eq!([sdk, topic], [DifferenceCounts::default(); 2]);
 }
 
-fn relays(cluster: &NamesCluster, shards: &[LedgerDatabase]) -> Result<[RelayProcess; 2]> {
+fn relays(cluster: &MultiBrokerCluster, shards: &[LedgerDatabase]) -> Result<[RelayProcess; 2]> {
     let urls: Vec<_> = shards.iter().map(LedgerDatabase::url).collect();
     let config = write_shards_config(cluster.directory(), OUTBOX_GROUP, &urls)?;
     let arguments = ["--config", &config, "--namesrv", &cluster.name_servers()];

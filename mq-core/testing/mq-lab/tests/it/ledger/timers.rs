@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use mq_client::{Message, Producer};
 use mq_protocol::drain::RemainderKind;
 use mq_test_support::{TIMEOUT, try_eventually_blocking};
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 use mq_testkit::scaling::drain_report;
 
 use super::TOPIC;
@@ -15,7 +15,7 @@ const TIMERS: u64 = 200;
 /// The delay is longer than any test, so the timers never fire.
 const DELAY: Duration = Duration::from_secs(2 * 3_600);
 
-pub(super) fn send(cluster: &NamesCluster) -> Result<()> {
+pub(super) fn send(cluster: &MultiBrokerCluster) -> Result<()> {
     let builder = Producer::builder(cluster.name_servers()).group("timers").security(cluster.user()?);
     mq_bench::block_on(async {
         // A send that is retried after a timeout might store its timer twice.
@@ -28,10 +28,10 @@ pub(super) fn send(cluster: &NamesCluster) -> Result<()> {
 }
 
 /// Waits until each of these brokers has timers, and together they have as many as [`send`] has sent.
-pub(super) fn wait_for_all(cluster: &NamesCluster, names: &[&str]) -> Result<()> {
+pub(super) fn wait_for_all(cluster: &MultiBrokerCluster, brokers: &[&str]) -> Result<()> {
     let count = |name: &&str| anyhow::Ok(drain_report(cluster, name)?.count(RemainderKind::Timers));
-    Ok(try_eventually_blocking(format!("{names:?} share {TIMERS} timers"), || -> Result<()> {
-        let counts = names.iter().map(count).collect::<Result<Vec<_>>>()?;
+    Ok(try_eventually_blocking(format!("{brokers:?} share {TIMERS} timers"), || -> Result<()> {
+        let counts = brokers.iter().map(count).collect::<Result<Vec<_>>>()?;
         ensure!(!counts.contains(&0) && counts.iter().sum::<u64>() == TIMERS, "they have {counts:?}");
         Ok(())
     })?)

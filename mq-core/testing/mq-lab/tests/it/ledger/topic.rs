@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 use anyhow::{Result, ensure};
 use mq_client::{Filter, QueueOffset, ReceivedMessage};
 use mq_protocol::body::TxnListQuery;
-use mq_testkit::names::NamesCluster;
+use mq_testkit::multi_broker::MultiBrokerCluster;
 
 use super::TOPIC;
 use super::deployment::retry;
 
 /// Returns the entry ids of all messages, queue after queue. An account's messages are all in one queue.
-pub(super) fn entry_ids(cluster: &NamesCluster) -> Result<Vec<i64>> {
+pub(super) fn entry_ids(cluster: &MultiBrokerCluster) -> Result<Vec<i64>> {
     let bodies = retry("the topic is read", || {
         cluster.with_admin(async |admin| {
             let filter = Filter::all();
@@ -30,8 +30,12 @@ pub(super) fn entry_ids(cluster: &NamesCluster) -> Result<Vec<i64>> {
 }
 
 /// Waits until none of these brokers has a half message that matches the query.
-pub(super) fn wait_for_no_half_message(cluster: &NamesCluster, names: &[&str], query: &TxnListQuery) -> Result<()> {
-    for &name in names {
+pub(super) fn wait_for_no_half_message(
+    cluster: &MultiBrokerCluster,
+    brokers: &[&str],
+    query: &TxnListQuery,
+) -> Result<()> {
+    for &name in brokers {
         retry(&format!("{name} has no half message for {query:?}"), || {
             let page = cluster.with_admin(async |admin| {
                 let masters = admin.masters_named(Some(name)).await?;

@@ -1,4 +1,4 @@
-//! Mutants in a slave's connection, the relay, control records, roles and lite topics. The tests of `mq-broker` have to
+//! Mutants in a slave's connection, forwarding, control records, roles and lite topics. The tests of `mq-broker` have to
 //! catch them.
 
 use mq_testkit::mutation::SourceEdit;
@@ -9,7 +9,7 @@ pub(super) const SUITE: MutantSuite =
     MutantSuite { manifest: "mq-core/server/mq-broker/Cargo.toml", name: "mutants_broker", mutants: MUTANTS };
 
 const FOLLOWER: &str = "mq-core/server/mq-replica/src/group/follower.rs";
-const UPSTREAM: &str = "mq-core/server/mq-broker/src/remoting/relay/upstream.rs";
+const UPSTREAM: &str = "mq-core/server/mq-broker/src/remoting/forwarding/upstream.rs";
 const CLIENT: &str = "mq-core/server/mq-broker/src/remoting/client.rs";
 const ROUTER: &str = "mq-core/server/mq-broker/src/remoting/router.rs";
 const BARRIER: &str = "mq-core/server/mq-broker/src/service/barrier.rs";
@@ -39,7 +39,7 @@ const MUTANTS: &[Mutant] = &[
             code: "fn is_retryable(code: i32) -> bool {",
             change: "CODE\n    MUTANT ||",
         }],
-        test: "group::relay::a_send_that_was_open_at_a_master_that_died_is_in_doubt_and_is_not_repeated",
+        test: "group::forwarding::a_send_that_was_open_at_a_master_that_died_is_in_doubt_and_is_not_repeated",
         message: "left: 0",
     },
     Mutant {
@@ -49,13 +49,17 @@ const MUTANTS: &[Mutant] = &[
             code: "fn note(&mut self, request: &Command) {",
             change: "CODE\n        if MUTANT { return; }",
         }],
-        test: "group::relay::held_pulls_and_memberships_pass_from_master_to_master_on_connections_to_any_replica",
+        test: "group::forwarding::held_pulls_and_memberships_pass_from_master_to_master_on_connections_to_any_replica",
         message: "no member of group",
     },
     Mutant {
-        name: "RelayAddressStored",
-        edits: &[SourceEdit { file: ROUTER, code: "client.address = relayed.client;", change: "if !MUTANT { CODE }" }],
-        test: "group::relay::slave_relays_sends_verdicts_and_checkbacks_with_the_clients_address",
+        name: "SlaveAddressStored",
+        edits: &[SourceEdit {
+            file: ROUTER,
+            code: "client.address = forwarded.client;",
+            change: "if !MUTANT { CODE }",
+        }],
+        test: "group::forwarding::slave_forwards_sends_verdicts_and_checkbacks_with_the_clients_address",
         message: "left: [127.0.0.1:",
     },
     Mutant {

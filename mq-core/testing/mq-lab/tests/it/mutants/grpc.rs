@@ -1,4 +1,4 @@
-//! Mutants in the translation of gRPC calls, and in leases. The tests of `mq-grpc` have to catch them.
+//! Mutants in the translation of gRPC calls, and in renewals. The tests of `mq-grpc` have to catch them.
 
 use mq_testkit::mutation::SourceEdit;
 
@@ -7,7 +7,7 @@ use super::{Mutant, MutantSuite};
 pub(super) const SUITE: MutantSuite =
     MutantSuite { manifest: "mq-core/server/mq-grpc/Cargo.toml", name: "mutants_grpc", mutants: MUTANTS };
 
-const LEASES: &str = "mq-core/server/mq-grpc/src/leases.rs";
+const IN_FLIGHT: &str = "mq-core/server/mq-grpc/src/in_flight.rs";
 const SETTLE: &str = "mq-core/server/mq-grpc/src/calls/settle.rs";
 const TRANSACTION: &str = "mq-core/server/mq-grpc/src/calls/transaction.rs";
 
@@ -31,11 +31,11 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "RenewalForgotten",
         edits: &[SourceEdit {
-            file: LEASES,
-            code: "let current = lease.receipt.clone();",
+            file: IN_FLIGHT,
+            code: "let current = message.receipt.clone();",
             change: "if MUTANT { return receipt; }\n        CODE",
         }],
-        test: "settle::first_handle_of_a_lease_counts_after_a_renewal",
+        test: "settle::first_handle_of_a_message_counts_after_a_renewal",
         message: "left: InvalidReceiptHandle",
     },
 ];

@@ -21,14 +21,14 @@ const MUTANTS: &[Mutant] = &[
         name: "MissingPartExpires",
         edits: &[SourceEdit {
             file: EXPIRY,
-            code: "catalog.missing(end..part.log.start).is_some()",
+            code: "part_index.missing(end..part.log.start).is_some()",
             change: "!MUTANT && CODE",
         }],
         test: "expiry::missing_part_stays_for_the_longest_retention_of_all_topics",
         message: "left: Ok(Some(",
     },
     Mutant {
-        name: "LostHistoryIgnored",
+        name: "LostBranchIgnored",
         edits: &[SourceEdit {
             file: DECISION,
             code: "self.access = Access::Missing(missing);",

@@ -1,5 +1,5 @@
 //! What the callers of the service do: each way to publish, and each way to end a transaction. It uses the SDK as an
-//! application does, and knows nothing of the simulator.
+//! application does.
 
 use mq_client::Message;
 use txn_sdk::{CommitError, TxnError, simulation};

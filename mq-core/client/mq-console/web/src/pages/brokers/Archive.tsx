@@ -40,8 +40,8 @@ export function Archive({ of }: { of: Api["BrokerDetails"] }) {
       />
       <p className="muted">
         {t(
-          `History ${text(archive.history)} in ${archive.bucket} has the log offsets ${archive.logStart} to ${archive.logEnd}.`,
-          `${archive.bucket} 中的历史 ${text(archive.history)} 包含日志位点 ${archive.logStart} 至 ${archive.logEnd}。`,
+          `Branch ${text(archive.branch)} in ${archive.bucket} has the log offsets ${archive.logStart} to ${archive.logEnd}.`,
+          `${archive.bucket} 中的分支 ${text(archive.branch)} 包含日志位点 ${archive.logStart} 至 ${archive.logEnd}。`,
         )}
       </p>
     </Panel>

@@ -3,7 +3,7 @@ import { Loaded, Page, useText } from "@checkback/ui";
 import { type Api, api, type Table, useResponse } from "../../api/client";
 import { useQuery } from "../../ui/address";
 import { Filter, Tabs } from "../../ui/fields";
-import { History } from "../../ui/History";
+import { TimeSeries } from "../../ui/TimeSeries";
 import { TablePanel } from "../../ui/tables";
 import { Archive } from "./Archive";
 import { BrokerTable } from "./Brokers";
@@ -33,7 +33,7 @@ export function Broker({ name }: { name: string }) {
             <>
               <Store broker={name} of={details} />
               <Archive of={details} />
-              <History of={{ broker: name }} />
+              <TimeSeries of={{ broker: name }} />
               <BrokerTable title={t("Replicas", "副本")} of={details.replicas} />
             </>
           );

@@ -5,7 +5,7 @@ import { Link } from "wouter";
 import { type Api, api, useResponse, useSession } from "../../api/client";
 import { address } from "../../ui/address";
 import { AlertCount, age, count, Name, text } from "../../ui/format";
-import { History } from "../../ui/History";
+import { TimeSeries } from "../../ui/TimeSeries";
 import { TablePanel } from "../../ui/tables";
 import { DeleteGroup, PutGroup, Skip } from "./changes";
 import { Members } from "./Members";
@@ -34,7 +34,7 @@ export function Group({ group }: { group: string }) {
           <>
             <Summary of={details} />
             {session?.checkback && <Rate group={group} />}
-            <History of={{ group }} />
+            <TimeSeries of={{ group }} />
             <Queues of={details} />
             <Members of={details.members} />
           </>

@@ -6,7 +6,7 @@ import { type Api, api, useResponse } from "../../api/client";
 import { BesideApache } from "../../ui/Apache";
 import { Choice } from "../../ui/fields";
 import { AlertCount, count, English } from "../../ui/format";
-import { History } from "../../ui/History";
+import { TimeSeries } from "../../ui/TimeSeries";
 import { BrokerTable } from "../brokers/Brokers";
 import { AttentionList } from "./Attention";
 
@@ -63,14 +63,14 @@ export function Overview() {
         <>
           {/* The numbers of an old response are no longer known. */}
           <Totals of={live.problem ? {} : live.data} />
-          <History of={{}}>
+          <TimeSeries of={{}}>
             <StatList
               of={[
                 [t("In per second now", "当前每秒写入"), count(live.problem ? null : live.data.inPerSecond)],
                 [t("Out per second now", "当前每秒消费"), count(live.problem ? null : live.data.outPerSecond)],
               ]}
             />
-          </History>
+          </TimeSeries>
           <BrokerTable title={t("Brokers", "Broker")} of={live.data.brokers} />
         </>
       )}

@@ -4,7 +4,7 @@ import { Link } from "wouter";
 import { type Api, api, useResponse } from "../../api/client";
 import { address } from "../../ui/address";
 import { AlertCount, count, Name, State, Time, text } from "../../ui/format";
-import { History } from "../../ui/History";
+import { TimeSeries } from "../../ui/TimeSeries";
 import { TablePanel } from "../../ui/tables";
 import { Reset } from "../groups/Reset";
 import { DeleteTopic, PutTopic, Send } from "./changes";
@@ -47,7 +47,7 @@ function Details({ of }: { of: Api["TopicDetails"] }) {
           ]}
         />
       </div>
-      <History of={{ topic }} />
+      <TimeSeries of={{ topic }} />
       <TablePanel
         title={t("Groups that read it", "订阅的消费组")}
         of={of.groups}

@@ -149,7 +149,7 @@ impl FailoverClients {
         Ok(Self { ours, java, senders, outages: OutageTimes::default() })
     }
 
-    /// Every Java producer sends to the master itself when that is killed. One that goes through a relay would see less of it.
+    /// Every Java producer sends to the master itself when that is killed. One that goes through a slave would see less of it.
     fn watch(&mut self, kill: impl FnOnce() -> Result<()>) -> Result<()> {
         self.senders[1..].iter().try_for_each(|sender| self.java.refresh_route(sender))?;
         let mut seconds = outages(&self.senders, kill)?.into_iter().map(|outage| outage.as_secs_f64());

@@ -6,7 +6,7 @@ mod cold;
 mod expiry;
 mod inbox;
 mod languages;
-mod names;
+mod multi_broker;
 mod scenarios;
 mod servers;
 mod txn;
@@ -43,7 +43,7 @@ enum BenchSubcommand {
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
     /// Measures several brokers: their CPU time, forwarding, an add and a drain, and the inputs of the capacity page.
-    Names(names::NamesBenchOptions),
+    MultiBroker(multi_broker::MultiBrokerBenchOptions),
 }
 
 pub(crate) fn run(options: BenchOptions) -> Result<()> {
@@ -57,6 +57,6 @@ pub(crate) fn run(options: BenchOptions) -> Result<()> {
         BenchSubcommand::InboxService(options) => inbox::service::run(&options),
         BenchSubcommand::Languages(options) => languages::compare(&options),
         BenchSubcommand::Cluster(options) => cluster::compare(&options),
-        BenchSubcommand::Names(options) => names::measure(&options),
+        BenchSubcommand::MultiBroker(options) => multi_broker::measure(&options),
     }
 }

@@ -1,4 +1,4 @@
-//! Everything that a broker knows besides plain messages survives changes of the master (HA6).
+//! Everything that a broker knows besides plain messages survives changes of the master.
 //!
 //! Before each change, each subject makes some state under a new name and returns a check of it. After each change all checks run,
 //! also those of earlier changes. An error means "try again": the group is between two masters, or something is not due yet. A
@@ -97,8 +97,7 @@ fn state_survives_a_kill_a_transfer_and_a_pause_and_reaches_a_replica_that_joins
     }
     let bytes = group.equal_logs().unwrap();
     run(&group, &mut checks, "the end");
-    let title =
-        "HA6. Kept through a kill, a transfer and a pause of the master, and by a master that had joined empty:";
+    let title = "Kept through a kill, a transfer and a pause of the master, and by a master that had joined empty:";
     let rows = SUBJECTS.map(|(subject, _)| format!("  {subject}\n")).concat();
     println!("{title}\n{rows}nothing was lost; {bytes} bytes of log are equal");
 }

@@ -2,7 +2,7 @@
 //! broker and consumer; the others are built into a copy of the sources. `PROOF_MUTANT` switches one on, in a process
 //! of its own.
 
-mod catalog;
+mod table;
 
 use std::path::Path;
 use std::sync::{LazyLock, Mutex};
@@ -14,7 +14,7 @@ use super::points::{FaultPlan, FaultPoint, WorkloadKind};
 use super::simulation::{
     commit_order_plans, on_large_stack, outbox_singles, pairs, run_plan, singles, singles_at_each_visit, spread_singles,
 };
-use catalog::{MUTANTS, Mutant};
+use table::{MUTANTS, Mutant};
 
 /// The proof, built from sources with all mutants in them.
 const PROGRAM: &str = "target/proof/mutants";
@@ -27,7 +27,7 @@ pub(super) fn active() -> Option<&'static Mutant> {
         let name = std::env::var(MUTANT_VARIABLE).ok()?;
         let mutant = MUTANTS.iter().find(|mutant| mutant.name == name);
         let mutant =
-            mutant.unwrap_or_else(|| panic!("{MUTANT_VARIABLE}={name} is not a mutant of proof/mutants/catalog.rs"));
+            mutant.unwrap_or_else(|| panic!("{MUTANT_VARIABLE}={name} is not a mutant of proof/mutants/table.rs"));
         let is_here = mutant.edits.is_empty() || module_path!().starts_with("mutants::");
         assert!(is_here, "{name} is in the program {PROGRAM} only, which the test `mutants::proof` builds");
         Some(mutant)

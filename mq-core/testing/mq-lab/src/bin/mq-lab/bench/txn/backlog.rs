@@ -1,4 +1,4 @@
-//! Writes a backlog, and measures how fast a consumer of the SDK drains it. It knows no database.
+//! Writes a backlog, and measures how fast a consumer of the SDK drains it.
 
 use std::time::Duration;
 

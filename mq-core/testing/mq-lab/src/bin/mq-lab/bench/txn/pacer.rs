@@ -1,5 +1,4 @@
 //! The clock of the measured service: when each order is due, and when its transaction began, committed and ended.
-//! It knows no database and no broker.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

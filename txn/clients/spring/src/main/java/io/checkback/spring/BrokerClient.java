@@ -51,7 +51,7 @@ import org.springframework.core.NestedExceptionUtils;
 import org.springframework.util.Assert;
 import org.springframework.util.StringUtils;
 
-/** The gRPC calls of one consumer. After a failure it connects to the next address. Knows no database. */
+/** The gRPC calls of one consumer. After a failure it connects to the next address. */
 final class BrokerClient {
     private static final String VERSION = "0.1.0";
     /** A consumer that stops waits for its open receives, because a cancelled one may lose a message, which then uses an attempt. */
@@ -72,15 +72,15 @@ final class BrokerClient {
         }
     }
 
-    /** A received message. Each change of its invisible time replaces its receipt handle, so that locks the lease. */
-    static final class Lease {
+    /** A received message. Each change of its invisible time replaces its receipt handle, so it locks this object. */
+    static final class Receipt {
         final Delivery delivery;
         final long offset;
-        /** While this is true, the lease's expiry uses no attempt. */
+        /** While this is true, an expiry uses no attempt. */
         boolean isSuspended;
         private String receiptHandle;
 
-        private Lease(String topic, Message received) {
+        private Receipt(String topic, Message received) {
             var system = received.getSystemProperties();
             long bornMs = system.getBornTimestamp().getSeconds() * 1000 + system.getBornTimestamp().getNanos() / 1_000_000;
             var message = new ReceivedMessage(system.getMessageId(), topic, received.getBody().toByteArray(),
@@ -144,7 +144,7 @@ final class BrokerClient {
         call(Duration.ZERO, headers, stub -> stub.heartbeat(request).getStatus());
     }
 
-    List<Lease> receive(int count) {
+    List<Receipt> receive(int count) {
         var headers = new Metadata();
         headers.put(key("x-checkback-consume-from"), "first");
         headers.put(key("x-checkback-consume-order"), Boolean.toString(options.ordered()));
@@ -156,7 +156,7 @@ final class BrokerClient {
                 .setInvisibleDuration(toProto(properties.invisibleTime()))
                 .setLongPollingTimeout(toProto(LONG_POLL))
                 .build();
-        var leases = new ArrayList<Lease>();
+        var receipts = new ArrayList<Receipt>();
         call(LONG_POLL, headers, stub -> {
             var status = Status.getDefaultInstance();
             for (var responses = stub.receiveMessage(request); responses.hasNext(); ) {
@@ -164,33 +164,33 @@ final class BrokerClient {
                 if (response.hasStatus()) {
                     status = response.getStatus();
                 } else if (response.hasMessage()) {
-                    leases.add(new Lease(options.topic(), response.getMessage()));
+                    receipts.add(new Receipt(options.topic(), response.getMessage()));
                 }
             }
             return status;
         });
-        return leases;
+        return receipts;
     }
 
-    void acknowledge(List<Lease> leases) {
+    void acknowledge(List<Receipt> receipts) {
         var request = AckMessageRequest.newBuilder().setGroup(group).setTopic(topic);
-        for (var lease : leases) {
+        for (var receipt : receipts) {
             request.addEntries(
-                    AckMessageEntry.newBuilder().setMessageId(lease.delivery.message.id()).setReceiptHandle(lease.receiptHandle));
+                    AckMessageEntry.newBuilder().setMessageId(receipt.delivery.message.id()).setReceiptHandle(receipt.receiptHandle));
         }
         call(Duration.ZERO, new Metadata(), stub -> stub.ackMessage(request.build()).getStatus());
     }
 
     /** Makes the message invisible for this time from now. */
-    void hide(Lease lease, Duration duration, boolean suspend) {
-        hide(lease, duration, suspend, new Metadata());
+    void hide(Receipt receipt, Duration duration, boolean suspend) {
+        hide(receipt, duration, suspend, new Metadata());
     }
 
     /** Makes a failed message invisible for this time from now, and reports its failure. */
-    void hideFailed(Lease lease, Duration duration, boolean suspend) {
+    void hideFailed(Receipt receipt, Duration duration, boolean suspend) {
         var headers = new Metadata();
-        headers.put(Metadata.Key.of("x-checkback-error-bin", Metadata.BINARY_BYTE_MARSHALLER), describe(lease.delivery.failure));
-        hide(lease, duration, suspend, headers);
+        headers.put(Metadata.Key.of("x-checkback-error-bin", Metadata.BINARY_BYTE_MARSHALLER), describe(receipt.delivery.failure));
+        hide(receipt, duration, suspend, headers);
     }
 
     /** Returns the type and the message of a failure and of its cause. The broker replaces a character that the limit has cut. */
@@ -204,21 +204,21 @@ final class BrokerClient {
         return Arrays.copyOf(bytes, Math.min(bytes.length, MAX_ERROR_BYTES));
     }
 
-    private void hide(Lease lease, Duration duration, boolean suspend, Metadata headers) {
-        synchronized (lease) {
-            lease.isSuspended = suspend;
+    private void hide(Receipt receipt, Duration duration, boolean suspend, Metadata headers) {
+        synchronized (receipt) {
+            receipt.isSuspended = suspend;
             var request = ChangeInvisibleDurationRequest.newBuilder()
                     .setGroup(group)
                     .setTopic(topic)
-                    .setMessageId(lease.delivery.message.id())
-                    .setReceiptHandle(lease.receiptHandle)
+                    .setMessageId(receipt.delivery.message.id())
+                    .setReceiptHandle(receipt.receiptHandle)
                     .setInvisibleDuration(toProto(duration))
                     .setSuspend(suspend)
                     .build();
             call(Duration.ZERO, headers, stub -> {
                 var response = stub.changeInvisibleDuration(request);
                 if (response.getStatus().getCode() == Code.OK) {
-                    lease.receiptHandle = response.getReceiptHandle();
+                    receipt.receiptHandle = response.getReceiptHandle();
                 }
                 return response.getStatus();
             });

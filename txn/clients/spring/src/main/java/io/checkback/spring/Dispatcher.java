@@ -18,7 +18,7 @@ import java.util.function.Consumer;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 
-/** Divides received messages into transactions, and decides what follows a failure. Knows no broker and no SQL. */
+/** Divides received messages into transactions, and decides what follows a failure. */
 final class Dispatcher {
     private static final Log LOG = LogFactory.getLog(Dispatcher.class);
     /** Without a growing delay, the backlog of a shard that is down would keep all workers busy. */

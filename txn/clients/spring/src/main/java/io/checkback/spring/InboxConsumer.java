@@ -1,6 +1,6 @@
 package io.checkback.spring;
 
-import io.checkback.spring.BrokerClient.Lease;
+import io.checkback.spring.BrokerClient.Receipt;
 import io.checkback.spring.DeliveryObserver.Outcome;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -32,7 +32,7 @@ public final class InboxConsumer implements AutoCloseable {
     private final Dispatcher dispatcher;
     private final Duration invisibleTime;
     private final BrokerClient broker;
-    private final Set<Lease> unsettled = ConcurrentHashMap.newKeySet();
+    private final Set<Receipt> unsettled = ConcurrentHashMap.newKeySet();
     private final CountDownLatch stopping = new CountDownLatch(1);
     private final CountDownLatch workers;
     private volatile Runnable stopHeartbeats;
@@ -86,7 +86,7 @@ public final class InboxConsumer implements AutoCloseable {
                 LOG.warn("group " + options.group() + " did not stop in time: unacknowledged messages will come again");
                 var unfinished = List.copyOf(unsettled);
                 unsettled.clear();
-                Background.forEach(unfinished, lease -> hide(lease, BACKOFF, true));
+                Background.forEach(unfinished, receipt -> hide(receipt, BACKOFF, true));
             }
             stopHeartbeats.run();
             attempt("leave", broker::leave);
@@ -121,13 +121,13 @@ public final class InboxConsumer implements AutoCloseable {
                 if (!hasJoined) {
                     join();
                 }
-                var leases = broker.receive(options.batchSize() > 1 ? options.batchSize() : count);
+                var receipts = broker.receive(options.batchSize() > 1 ? options.batchSize() : count);
                 brokerProblem = null;
-                if (!leases.isEmpty()) {
+                if (!receipts.isEmpty()) {
                     long beganNanos = System.nanoTime();
-                    deliver(leases);
-                    long fitting = leases.size() * RECEIVE_TARGET.toNanos() / Math.max(System.nanoTime() - beganNanos, 1);
-                    count = (int) Math.max(1, Math.min(fitting, Math.min(2 * leases.size(), ConsumerOptions.MAX_BATCH_SIZE)));
+                    deliver(receipts);
+                    long fitting = receipts.size() * RECEIVE_TARGET.toNanos() / Math.max(System.nanoTime() - beganNanos, 1);
+                    count = (int) Math.max(1, Math.min(fitting, Math.min(2 * receipts.size(), ConsumerOptions.MAX_BATCH_SIZE)));
                 }
             } catch (RuntimeException | Error failure) {
                 reportBroker(failure);
@@ -144,50 +144,50 @@ public final class InboxConsumer implements AutoCloseable {
         brokerProblem = "waits for the broker at " + factory.properties.broker();
     }
 
-    private void deliver(List<Lease> leases) {
+    private void deliver(List<Receipt> receipts) {
         // A message that has come again may be one that kills the process. It runs alone while the others of its kind are
         // suspended, so that they do not become dead letters with it.
-        boolean isolates = !options.ordered() && leases.size() > 1;
-        var repeated = leases.stream().filter(it -> isolates && it.delivery.message.attempt() > 1).toList();
-        var fresh = leases.stream().filter(it -> !repeated.contains(it)).toList();
-        unsettled.addAll(leases);
-        var stopRenewals = Background.repeat(invisibleTime.dividedBy(3), () -> Background.forEach(leases, this::renew));
+        boolean isolates = !options.ordered() && receipts.size() > 1;
+        var repeated = receipts.stream().filter(it -> isolates && it.delivery.message.attempt() > 1).toList();
+        var fresh = receipts.stream().filter(it -> !repeated.contains(it)).toList();
+        unsettled.addAll(receipts);
+        var stopRenewals = Background.repeat(invisibleTime.dividedBy(3), () -> Background.forEach(receipts, this::renew));
         var stopWithdrawals = Background.repeat(MAX_QUEUE_TIME, () -> {
             // The messages stay until a handler has started, so that each receive makes progress.
-            if (leases.stream().anyMatch(it -> it.delivery.hasStarted())) {
-                Background.forEach(leases, this::withdraw);
+            if (receipts.stream().anyMatch(it -> it.delivery.hasStarted())) {
+                Background.forEach(receipts, this::withdraw);
             }
         });
         try {
-            Background.forEach(repeated, lease -> renew(lease, true));
+            Background.forEach(repeated, receipt -> renew(receipt, true));
             handleAndSettle(fresh);
-            for (var lease : repeated) {
-                renew(lease, false);
-                handleAndSettle(List.of(lease));
+            for (var receipt : repeated) {
+                renew(receipt, false);
+                handleAndSettle(List.of(receipt));
             }
         } finally {
             stopRenewals.run();
             stopWithdrawals.run();
-            leases.forEach(unsettled::remove);
+            receipts.forEach(unsettled::remove);
         }
     }
 
-    private void handleAndSettle(List<Lease> leases) {
-        dispatcher.deliver(leases.stream().map(it -> it.delivery).toList(), this::isStopping);
-        var done = new ArrayList<Lease>();
-        var returned = new ArrayList<Lease>();
-        for (var lease : leases) {
-            synchronized (lease) {
-                if (!unsettled.remove(lease)) {
+    private void handleAndSettle(List<Receipt> receipts) {
+        dispatcher.deliver(receipts.stream().map(it -> it.delivery).toList(), this::isStopping);
+        var done = new ArrayList<Receipt>();
+        var returned = new ArrayList<Receipt>();
+        for (var receipt : receipts) {
+            synchronized (receipt) {
+                if (!unsettled.remove(receipt)) {
                     continue;
                 }
             }
-            var delivery = lease.delivery;
+            var delivery = receipt.delivery;
             for (var observer : factory.observers) {
                 attempt("call an observer",
                         () -> observer.afterDelivery(options.group(), delivery.message, delivery.outcome, delivery.duration));
             }
-            (delivery.outcome == Outcome.HANDLED || delivery.outcome == Outcome.DUPLICATE ? done : returned).add(lease);
+            (delivery.outcome == Outcome.HANDLED || delivery.outcome == Outcome.DUPLICATE ? done : returned).add(receipt);
         }
         if (!done.isEmpty()) {
             attempt("acknowledge messages", () -> broker.acknowledge(done));
@@ -195,43 +195,43 @@ public final class InboxConsumer implements AutoCloseable {
         Background.forEach(returned, this::giveBack);
     }
 
-    private void giveBack(Lease lease) {
-        var delivery = lease.delivery;
+    private void giveBack(Receipt receipt) {
+        var delivery = receipt.delivery;
         if (delivery.outcome == Outcome.POSTPONED) {
-            hide(lease, delivery.returnDelay, true);
+            hide(receipt, delivery.returnDelay, true);
             return;
         }
         LOG.error("message " + delivery.message.id() + " of " + options.topic() + " (queue " + delivery.queue + ", offset "
-                + lease.offset + ", attempt " + delivery.message.attempt() + ") was not handled by group " + options.group(),
+                + receipt.offset + ", attempt " + delivery.message.attempt() + ") was not handled by group " + options.group(),
                 delivery.failure);
         var delay = options.ordered() ? BACKOFF : invisibleTime;
-        attempt("change an invisible time", () -> broker.hideFailed(lease, delay, options.ordered()));
+        attempt("change an invisible time", () -> broker.hideFailed(receipt, delay, options.ordered()));
     }
 
-    private void withdraw(Lease lease) {
-        synchronized (lease) {
-            if (lease.delivery.withdraw() && unsettled.remove(lease)) {
-                hide(lease, BACKOFF, true);
+    private void withdraw(Receipt receipt) {
+        synchronized (receipt) {
+            if (receipt.delivery.withdraw() && unsettled.remove(receipt)) {
+                hide(receipt, BACKOFF, true);
             }
         }
     }
 
-    private void renew(Lease lease) {
-        synchronized (lease) {
-            renew(lease, lease.isSuspended);
+    private void renew(Receipt receipt) {
+        synchronized (receipt) {
+            renew(receipt, receipt.isSuspended);
         }
     }
 
-    private void renew(Lease lease, boolean suspend) {
-        synchronized (lease) {
-            if (unsettled.contains(lease)) {
-                hide(lease, invisibleTime, suspend);
+    private void renew(Receipt receipt, boolean suspend) {
+        synchronized (receipt) {
+            if (unsettled.contains(receipt)) {
+                hide(receipt, invisibleTime, suspend);
             }
         }
     }
 
-    private void hide(Lease lease, Duration duration, boolean suspend) {
-        attempt("change an invisible time", () -> broker.hide(lease, duration, suspend));
+    private void hide(Receipt receipt, Duration duration, boolean suspend) {
+        attempt("change an invisible time", () -> broker.hide(receipt, duration, suspend));
     }
 
     private void attempt(String action, Runnable call) {

@@ -14,7 +14,7 @@ import java.util.function.Function;
 import java.util.zip.CRC32;
 
 /**
- * The row of {@code checkback_inbox} that identifies a message in all of its deliveries. Knows no database.
+ * The row of {@code checkback_inbox} that identifies a message in all of its deliveries.
  *
  * @param messageId null unless the key is a business key
  */

@@ -7,7 +7,7 @@ import javax.sql.DataSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.util.ClassUtils;
 
-/** Knows the sharding libraries for which an application needs no {@link ShardRouter} of its own. */
+/** Detects the sharding libraries for which an application needs no {@link ShardRouter} of its own. */
 final class ShardRouters {
     private static final ClassLoader LOADER = ShardRouters.class.getClassLoader();
     private static final boolean HAS_DYNAMIC_DATASOURCE =

@@ -84,7 +84,7 @@ final class ConnectionScenarios {
 
     private static void restartUnderLoad(Fixture fixture, String how) throws Exception {
         fixture.dial("broker");
-        fixture.createGroup("lease=1");
+        fixture.createGroup("consume-timeout=1");
         Deliveries deliveries = fixture.consume();
         Producer producer = fixture.producer();
         List<String> acknowledged = new CopyOnWriteArrayList<>();

@@ -54,7 +54,7 @@ final class ConsumeScenarios {
         }
     }
 
-    /** No poll of a closed consumer keeps a message for the 15 minutes of its lease. */
+    /** No poll of a closed consumer keeps a message for the 15 minutes of its invisible time. */
     private static void afterClose(Fixture fixture) throws Exception {
         Producer producer = fixture.producer();
         var first = new Deliveries();

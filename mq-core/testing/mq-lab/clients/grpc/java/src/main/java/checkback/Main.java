@@ -23,7 +23,7 @@ public final class Main {
         registerNewer(usual);
         Map<String, Scenario> onRequest = new LinkedHashMap<>();
         SlowScenarios.register(onRequest);
-        NamesScenarios.register(onRequest);
+        MultiBrokerScenarios.register(onRequest);
         Driver.run(args, usual, onRequest);
     }
 

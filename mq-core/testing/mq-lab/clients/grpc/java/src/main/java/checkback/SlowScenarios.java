@@ -16,7 +16,7 @@ import java.util.stream.IntStream;
 import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
 import org.apache.rocketmq.client.apis.producer.Producer;
 
-/** Scenarios that take minutes, because they outlast a lease, a session or a long poll. */
+/** Scenarios that take minutes, because they outlast an invisible time, a session or a long poll. */
 final class SlowScenarios {
     private static final Duration HANDLER_TIME = Duration.ofMinutes(3);
     private static final String HOLDS_MESSAGE = "holds the message";
@@ -59,9 +59,9 @@ final class SlowScenarios {
         }
     }
 
-    /** The broker renews the lease while the handler works, and the ack with the first handle ends the last lease. */
+    /** The broker renews the invisible time while the handler works, and the ack with the first handle still counts. */
     private static void slowHandler(Fixture fixture) throws Exception {
-        fixture.createGroup("lease=1");
+        fixture.createGroup("consume-timeout=1");
         var deliveries = new Deliveries();
         fixture.pushConsumer(message -> {
             ConsumeResult result = deliveries.consume(message);
@@ -75,7 +75,7 @@ final class SlowScenarios {
         equal(deliveries.await(2), List.of("slow", "later"));
     }
 
-    /** The message comes again when the session ends, long before the 15 minutes of its lease. */
+    /** The message comes again when the session ends, long before the 15 minutes of its invisible time. */
     private static void killed(Fixture fixture) throws Exception {
         fixture.sendAll(fixture.producer(), List.of("job"));
         List<String> command = new ArrayList<>(List.of("java"));
