@@ -168,6 +168,7 @@ fn the_guide_and_the_readmes_show_code_that_runs_here() {
     let programs = [
         "tests/it/recipes.rs",
         "tests/it/transaction_recipes.rs",
+        "tests/it/unpaid_orders.rs",
         "tests/it/ordered_consumer.rs",
         "tests/it/inbox_shards.rs",
         "tests/it/whole_flow.rs",

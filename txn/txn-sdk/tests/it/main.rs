@@ -68,6 +68,7 @@ mod subscriptions;
 mod tenant_schemas;
 mod transaction_recipes;
 mod transactions;
+mod unpaid_orders;
 mod user_pool;
 mod watcher_backoff;
 mod whole_flow;

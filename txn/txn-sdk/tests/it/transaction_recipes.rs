@@ -225,3 +225,58 @@ async fn commit_statement_leaves_the_transaction_in_doubt() -> Result<()> {
     assert_eq!(shop.paid_orders().await?, [1]);
     Ok(())
 }
+
+#[cfg(feature = "server-tests")]
+mod smoke {
+    use std::sync::Arc;
+
+    use anyhow::Result;
+    use mq_embedded::TestBroker;
+    use sqlx::{PgConnection, PgPool};
+    use txn_sdk::{Consumer, DeliveryResult, Inbox, Message, Msg, ReceivedMessage, Transaction, TxnProducer};
+
+    use super::require_send;
+    use crate::databases::{DatabaseEngine, ScratchDatabase};
+
+    async fn record_payment(txn: &TxnProducer<PgPool>, connection: &mut PgConnection, order: i64) -> Result<()> {
+        sqlx::query("INSERT INTO payments VALUES ($1)").bind(order).execute(&mut *connection).await?;
+        txn.publish_in(connection, Message::json("ORDER_PAID", &order).key(format!("order-{order}"))).await?;
+        Ok(())
+    }
+
+    async fn pay_in_request(txn: &TxnProducer<PgPool>, db: &PgPool, order: i64) -> Result<()> {
+        let mut tx = db.begin().await?;
+        record_payment(txn, &mut tx, order).await?;
+        tx.commit().await?;
+        Ok(())
+    }
+
+    async fn pay_in_handler(txn: &TxnProducer<PgPool>, tx: &mut Transaction<PgPool>, charged: Msg<i64>) -> Result<()> {
+        record_payment(txn, tx, charged.body).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs PostgreSQL"]
+    async fn helper_on_a_connection_publishes_from_either_caller() -> Result<()> {
+        let broker = TestBroker::start().await?;
+        let database = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+        database.run("CREATE TABLE payments (order_id BIGINT PRIMARY KEY)").await;
+        let db = database.open::<PgPool>().await;
+        let txn = Box::pin(TxnProducer::connect(&broker.name_servers(), &db, "orders", ["ORDER_PAID"])).await?;
+        let consumer = Consumer::builder(broker.name_servers()).group("payments").inbox(Inbox::new(db.clone()));
+        let consumer = consumer.with_state(Arc::new(txn.clone())).on("CARD_CHARGED", pay_in_handler);
+        consumer.prepare().await?;
+
+        Box::pin(require_send(pay_in_request(&txn, &db, 1))).await?;
+        let charged = ReceivedMessage::undelivered(Message::json("CARD_CHARGED", &2));
+        assert_eq!(consumer.deliver(charged).await, DeliveryResult::Done);
+
+        let published = broker.published("ORDER_PAID").await?;
+        let mut orders = published.iter().map(|message| message.json::<i64>()).collect::<Result<Vec<_>, _>>()?;
+        orders.sort_unstable();
+        assert_eq!(orders, [1, 2]);
+        assert_eq!(database.count("SELECT count(*) FROM payments").await, 2);
+        txn.shutdown().await;
+        Ok(())
+    }
+}

@@ -201,13 +201,13 @@ impl ExplanationBuilder<'_> {
             );
         } else {
             let left = due.map(|due| due.since(self.now)).filter(|left| !left.is_zero());
-            let when = match (due, left) {
-                (None, _) => "after the time of its delay level".to_owned(),
-                (_, None) => "now".to_owned(),
-                (_, Some(left)) => format!("in {}", format_duration(left)),
+            let (stage, when) = match (due, left) {
+                (None, _) => (Stage::Delayed, "after the time of its delay level".to_owned()),
+                (_, None) => (Stage::Visible, "now".to_owned()),
+                (_, Some(left)) => (Stage::Delayed, format!("in {}", format_duration(left))),
             };
             let what = format!("it is delivered to {topic} {when}");
-            self.waiting.push(PendingStep { stage: Stage::Visible, message: id.clone(), what, due: *due });
+            self.waiting.push(PendingStep { stage, message: id.clone(), what, due: *due });
         }
     }
 

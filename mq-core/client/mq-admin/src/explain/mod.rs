@@ -99,6 +99,14 @@ pub struct PendingStep {
     pub due: Option<UnixMillis>,
 }
 
+impl PendingStep {
+    /// Returns true for a delayed message that is not due yet. Every other pending step is work in progress.
+    #[must_use]
+    pub fn is_scheduled(&self) -> bool {
+        self.stage == Stage::Delayed
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MissingStep {

@@ -33,6 +33,9 @@ impl Message {
     /// You cannot cancel the message, so its handler should check whether the work is still needed. It cannot have a
     /// [commit order](Self::in_commit_order). Outside a transaction, use [`delay`](Self::delay) instead.
     ///
+    /// You cannot cancel the message after the commit, so let its handler check whether it is still needed.
+    /// `docs/how-to/rust/unpaid-order.md` shows how.
+    ///
     /// ```
     /// use std::time::Duration;
     ///

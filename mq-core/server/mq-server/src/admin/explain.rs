@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use mq_admin::explain::{Explanation, Stage};
+use mq_admin::explain::{Explanation, PendingStep, Stage};
 use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +26,7 @@ pub(crate) struct ExplainOptions {
     /// Only messages of this recent time, such as 12h or 30d [default: all, including the archive].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     since: Option<Duration>,
-    /// Wait up to SECONDS until no step waits or is missing, then print the result.
+    /// Wait up to SECONDS until no step waits or is missing, then print the result. A timer that is due later does not count.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=86_400))]
     wait: u64,
 }
@@ -58,14 +58,21 @@ pub(crate) async fn explain(options: &ExplainOptions) -> Result<OutputTable> {
     let explanation = loop {
         let result = admin.explain_since(key, options.topic.as_deref(), since).await;
         let explanation = result.map_err(|error| options.common.with_hint(error.into()))?;
-        let is_settled = explanation.waiting.is_empty() && explanation.missing.is_empty();
-        if is_settled || Instant::now() >= deadline {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        if time_left.is_zero() || is_settled(&explanation, timestamp::now(), time_left) {
             break explanation;
         }
         sleep(POLL_INTERVAL).await;
     };
     let text = timeline::render(&explanation, output::width());
     Ok(OutputTable::report(text, serde_json::to_value(&explanation)?).with_outcome(outcome(&explanation)))
+}
+
+/// Returns true if nothing is missing, and only timers remain that are not due within `time_left`.
+fn is_settled(explanation: &Explanation, now: UnixMillis, time_left: Duration) -> bool {
+    let is_due_later =
+        |step: &PendingStep| step.is_scheduled() && step.due.is_some_and(|due| due.since(now) > time_left);
+    explanation.missing.is_empty() && explanation.waiting.iter().all(is_due_later)
 }
 
 fn outcome(Explanation { key, timeline, missing, .. }: &Explanation) -> Result<()> {
@@ -81,4 +88,24 @@ fn outcome(Explanation { key, timeline, missing, .. }: &Explanation) -> Result<(
 /// Prints an explanation as `mq explain` does.
 pub(crate) fn print_timeline(explanation: &Explanation) {
     banner::print_line(timeline::render(explanation, output::width()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_ignores_only_timers_that_are_due_after_it() {
+        for (stage, due_ms, expected) in [
+            (Stage::Delayed, Some(31_000), true),
+            (Stage::Delayed, Some(29_000), false),
+            (Stage::Delayed, None, false),
+            (Stage::Delivery, Some(31_000), false),
+        ] {
+            let step = PendingStep { stage, message: String::new(), what: String::new(), due: due_ms.map(UnixMillis) };
+            let explanation = Explanation { waiting: vec![step], ..Explanation::default() };
+            let settled = is_settled(&explanation, UnixMillis(0), Duration::from_secs(30));
+            assert_eq!(settled, expected, "{stage:?} at {due_ms:?}");
+        }
+    }
 }

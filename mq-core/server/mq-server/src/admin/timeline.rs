@@ -1,5 +1,5 @@
-//! Formats an explanation for a terminal: a table of steps for each message, then the steps that wait or are missing, and what was
-//! not searched. Equal reasons of several messages become one line.
+//! Formats an explanation for a terminal: a table of steps for each message, then the steps that are scheduled, wait or are
+//! missing, and what was not searched. Equal reasons of several messages become one line.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +12,8 @@ use super::{OutputTable, layout, timestamp};
 const SHOWN_ID_CHARS: usize = 8;
 /// A line names at most this many messages; of more it has the number.
 const NAMED_MESSAGES: usize = 3;
+/// Follows the scheduled messages, because a paid order that still shows its closing timer looks like a mistake.
+const TIMER_NOTE: &str = "    note: a timer fires even if it is no longer needed, so its handler must check the state";
 
 pub(super) fn render(explanation: &Explanation, width: usize) -> String {
     let messages: Vec<Vec<&TimelineStep>> = group_by(&explanation.timeline, |step| &step.message).collect();
@@ -42,9 +44,14 @@ fn printable(text: &str) -> String {
 
 fn conclusions(explanation: &Explanation, formatter: &TimelineFormatter) -> Vec<String> {
     let Explanation { waiting, missing, searched, unsearched, .. } = explanation;
-    let mut lines: Vec<String> =
-        group_by(waiting, |one| (one.stage, shape(&one.what))).map(|same| formatter.waiting(&same)).collect();
-    if waiting.is_empty() && missing.is_empty() {
+    let (scheduled, in_progress): (Vec<_>, Vec<_>) =
+        group_by(waiting, |one| (one.stage, shape(&one.what))).partition(|same| same[0].is_scheduled());
+    let mut lines: Vec<String> = scheduled.iter().map(|same| formatter.pending(same)).collect();
+    if !scheduled.is_empty() {
+        lines.push(TIMER_NOTE.to_owned());
+    }
+    lines.extend(in_progress.iter().map(|same| formatter.pending(same)));
+    if in_progress.is_empty() && missing.is_empty() {
         lines.push(format!("nothing is missing in {}", searched.join(", and in ")));
     }
     let groups: Vec<Vec<&MissingStep>> = group_by(missing, |one| (one.stage, &one.fix, shape(&one.why))).collect();
@@ -87,14 +94,15 @@ struct TimelineFormatter {
 }
 
 impl TimelineFormatter {
-    fn waiting(&self, same: &[&PendingStep]) -> String {
+    fn pending(&self, same: &[&PendingStep]) -> String {
         let message_names = self.subject_suffix(same.iter().map(|one| &*one.message));
         let due = due(same.iter().filter_map(|one| one.due)).map(|due| format!(", at {due}")).unwrap_or_default();
-        format!(
-            "waiting: {}{message_names}: {}{due}",
-            stage_name(same[0].stage),
-            merge_sentences(same.iter().map(|one| &*one.what))
-        )
+        let what = merge_sentences(same.iter().map(|one| &*one.what));
+        if same[0].is_scheduled() {
+            format!("scheduled: message{message_names}: {what}{due}")
+        } else {
+            format!("waiting: {}{message_names}: {what}{due}", stage_name(same[0].stage))
+        }
     }
 
     fn missing(&self, same: &[&MissingStep]) -> String {
@@ -256,6 +264,16 @@ mod tests {
         let waiting = vec![PendingStep { stage: Stage::Delivery, message: "id-1".to_owned(), what, due: None }];
         let explanation = Explanation { key: "order-7".into(), waiting, ..Explanation::default() };
         assert_eq!(render(&explanation, 80), "waiting: delivery: packets is processing it");
+    }
+
+    #[test]
+    fn nothing_is_missing_when_only_a_timer_remains() {
+        let what = "it is delivered to CLOSE_DUE in 29 min".to_owned();
+        let waiting = vec![PendingStep { stage: Stage::Delayed, message: "id-1".to_owned(), what, due: None }];
+        let searched = vec!["the topic PAID".to_owned()];
+        let text = render(&Explanation { waiting, searched, ..Explanation::default() }, 120);
+        let scheduled = "scheduled: message: it is delivered to CLOSE_DUE in 29 min";
+        assert_eq!(text, format!("{scheduled}\n{TIMER_NOTE}\nnothing is missing in the topic PAID"));
     }
 
     #[test]

@@ -336,8 +336,9 @@ fn delayed_messages_show_their_due_time() {
         );
         let waited = waits(&explanation["timeline"][0], &explanation["waiting"][0]["due"]).expect("a time");
         assert!((7_195_000..=7_201_000).contains(&waited), "{explanation}");
-        let (_, output, _) = run_mq(&["explain", "--namesrv", &names, key]);
-        assert!(output.contains("waiting: message: it is delivered to GIFTS in 119 min, at "), "{output}");
+        let (_, output, _) = run_mq(&["explain", "--namesrv", &namesrv, key]);
+        assert!(output.contains("scheduled: message: it is delivered to GIFTS in 119 min, at "), "{output}");
+        assert!(output.contains("nothing is missing") && !output.contains("waiting:"), "{output}");
     }
     let failed = wait_until_missing(&mq, "again", "delivery", "packers failed it; try 2 comes in 119 min");
     let retry = failed["timeline"].as_array().expect("steps").iter().find(|step| step["stage"] == "retry");

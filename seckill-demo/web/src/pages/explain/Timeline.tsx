@@ -43,7 +43,7 @@ export function Timeline({ order }: { order: string }) {
           topics[message] = t(...(TITLES[explanation.tags?.[message] ?? topic] ?? [topic, topic]));
         }
         const waiting = explanation.waiting
-          .filter(({ stage }) => stage === "visible")
+          .filter(({ stage }) => stage === "visible" || stage === "delayed")
           .map((step) => ({ ...step, what: t("The message comes later.", "消息稍后送达。") }));
         const missing = missingSteps(explanation).map((step) => {
           if (showsDetails) return step;

@@ -550,7 +550,7 @@ fn key_is_not_called_unknown_when_the_archive_was_not_searched() {
 }
 
 #[test]
-fn timer_is_not_called_late_when_a_broker_name_was_not_searched() {
+fn timer_is_not_called_late_when_a_broker_was_not_searched() {
     let mut facts = MessageKeyFacts { brokers_without_master: vec!["b".into()], ..consumed_transaction() };
     delayed(&mut facts, Some(NOW - 60_000));
     assert_eq!(analyze(&facts).missing.iter().map(|step| step.stage).collect::<Vec<_>>(), [Stage::Search]);

@@ -141,17 +141,17 @@ fn timeline_is_in_time_order_when_nothing_is_missing() {
 
 #[test]
 fn delayed_message_is_pending_with_its_due_time() {
-    for (due, what) in [
-        (Some(NOW + 600_000), "it is delivered to PAID in 10 min"),
-        (Some(NOW - 100), "it is delivered to PAID now"),
-        (None, "it is delivered to PAID after the time of its delay level"),
+    for (due, stage, what) in [
+        (Some(NOW + 600_000), Stage::Delayed, "it is delivered to PAID in 10 min"),
+        (Some(NOW - 100), Stage::Visible, "it is delivered to PAID now"),
+        (None, Stage::Delayed, "it is delivered to PAID after the time of its delay level"),
     ] {
         let mut facts = consumed_transaction();
         delayed(&mut facts, due);
         let explanation = analyze(&facts);
         let message = "K1".to_owned();
         let due = due.map(UnixMillis);
-        assert_eq!(explanation.waiting, [PendingStep { stage: Stage::Visible, message, what: what.to_owned(), due }]);
+        assert_eq!(explanation.waiting, [PendingStep { stage, message, what: what.to_owned(), due }]);
         assert_eq!((explanation.missing, explanation.timeline[0].until), (vec![], due));
     }
     let mut facts = consumed_transaction();
