@@ -22,7 +22,9 @@ mod stats;
 mod tables;
 
 pub use background::scrub::{ScrubError, rebuild_store, verify_store};
-pub use broker::{Broker, Requirement, RunError, SettingOverridesError, StartError, is_replicated};
+pub use broker::{
+    Broker, DeliveryHook, HookedConsumer, Requirement, RunError, SettingOverridesError, StartError, is_replicated,
+};
 pub use config::delay_levels::{DelayLevels, DelayLevelsError};
 pub use config::{
     BrokerConfig, BrokerRole, ConfigError, ConfigWarning, FlushDiskType, Host, LiveConfig, Security, SecurityError,

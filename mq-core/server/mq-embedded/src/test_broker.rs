@@ -1,9 +1,11 @@
 //! A [`Cluster`] with settings for a service's tests, on a thread of its own.
 //! The thread keeps it independent of the test's runtime, and lets a drop wait until everything has stopped.
 
+use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, Result};
+use mq_broker::{BrokerConfig, NodeHandle};
 use mq_client::ReceivedMessage;
 use tokio::runtime;
 use tokio::sync::oneshot;
@@ -11,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{Cluster, ClusterOptions, FAST};
 use crate::published;
+use crate::server::FrontEndFactory;
 
 /// At five checks a second, the default of 15 would park a half message long before the SDK's deadline of a minute.
 const MAX_CHECKS: u32 = 10_000;
@@ -21,8 +24,14 @@ const MAX_CHECKS: u32 = 10_000;
 /// failed delivery after a second each ([`FAST`]). Dropping it stops both servers and deletes the directory.
 #[must_use = "dropping it stops the broker"]
 pub struct TestBroker {
-    name_servers: String,
+    servers: RunningServers,
     _thread: ClusterThread,
+}
+
+struct RunningServers {
+    name_server: SocketAddr,
+    broker: SocketAddr,
+    node: NodeHandle,
 }
 
 impl TestBroker {
@@ -32,16 +41,37 @@ impl TestBroker {
     ///
     /// Fails if there is no free port, or if the temporary directory cannot hold a store.
     pub async fn start() -> Result<Self> {
+        Self::start_with(None, |_| {}).await
+    }
+
+    /// Starts both servers with the further options of [`Cluster::start_with`].
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`TestBroker::start`] does.
+    pub async fn start_with(front_end: Option<FrontEndFactory>, adjust: fn(&mut BrokerConfig)) -> Result<Self> {
         let (report, started) = oneshot::channel();
-        let thread = ClusterThread::spawn(report)?;
-        let name_servers = started.await.context("the test broker's thread ended during the start")??;
-        Ok(Self { name_servers, _thread: thread })
+        let thread = ClusterThread::spawn(front_end, adjust, report)?;
+        let servers = started.await.context("the test broker's thread ended during the start")??;
+        Ok(Self { servers, _thread: thread })
     }
 
     /// Returns the address for producers and consumers, in the form of `NAMESRV_ADDR`.
     #[must_use]
     pub fn name_servers(&self) -> String {
-        self.name_servers.clone()
+        self.servers.name_server.to_string()
+    }
+
+    /// Returns the address of the broker, and of its front end.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.servers.broker
+    }
+
+    /// Returns the broker's node.
+    #[must_use]
+    pub fn node(&self) -> &NodeHandle {
+        &self.servers.node
     }
 
     /// Waits until no half message is open, and returns the messages of a topic in the order of their publication. It
@@ -51,7 +81,7 @@ impl TestBroker {
     ///
     /// Fails if a half message of any topic is still open after 90 seconds.
     pub async fn published(&self, topic: &str) -> Result<Vec<ReceivedMessage>> {
-        Box::pin(published::read(&self.name_servers, topic)).await
+        Box::pin(published::read(&self.name_servers(), topic)).await
     }
 }
 
@@ -62,12 +92,16 @@ struct ClusterThread {
 }
 
 impl ClusterThread {
-    /// `report` gets the address of the name server, or the reason why the start failed.
-    fn spawn(report: oneshot::Sender<Result<String>>) -> Result<Self> {
+    /// `report` gets the servers, or the reason why the start failed.
+    fn spawn(
+        front_end: Option<FrontEndFactory>,
+        adjust: fn(&mut BrokerConfig),
+        report: oneshot::Sender<Result<RunningServers>>,
+    ) -> Result<Self> {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime.block_on(Box::pin(serve(report, stopped))),
+            Ok(runtime) => runtime.block_on(Box::pin(serve(front_end, adjust, report, stopped))),
             Err(error) => drop(report.send(Err(error.into()))),
         };
         let handle = thread::Builder::new().name("test-broker".into()).spawn(run)?;
@@ -83,11 +117,18 @@ impl Drop for ClusterThread {
     }
 }
 
-async fn serve(report: oneshot::Sender<Result<String>>, stop: CancellationToken) {
+async fn serve(
+    front_end: Option<FrontEndFactory>,
+    adjust: fn(&mut BrokerConfig),
+    report: oneshot::Sender<Result<RunningServers>>,
+    stop: CancellationToken,
+) {
     let configuration = format!("{FAST}transactionCheckMax={MAX_CHECKS}\n");
-    match Cluster::start(ClusterOptions { configuration, ..ClusterOptions::default() }).await {
+    let options = ClusterOptions { configuration, ..ClusterOptions::default() };
+    match Cluster::start_with(options, front_end, adjust).await {
         Ok(cluster) => {
-            drop(report.send(Ok(cluster.name_servers())));
+            let node = cluster.node().expect("a cluster that has started has a node");
+            drop(report.send(Ok(RunningServers { name_server: cluster.name_server, broker: cluster.broker, node })));
             stop.cancelled().await;
             // The store is deleted next, so it does not matter whether it closes cleanly.
             drop(cluster.stop().await);

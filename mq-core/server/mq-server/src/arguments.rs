@@ -93,7 +93,7 @@ pub(crate) enum Command {
     Cert(CertCommand),
     /// Shows what happened to a business key's messages, from the half message to each group's delivery, and why a step is missing.
     Explain(ExplainOptions),
-    /// Aborts a Rust service at each crash point that a script reaches, restarts it, delivers each message twice, and checks its data.
+    /// Reorders and repeats the messages of a service, fires its timers early, kills it, and checks its data each time.
     CrashTest(CrashTestOptions),
     /// Serves the management console for a running cluster, ours or Apache RocketMQ's. `mq up` has one of its own.
     Console(ConsoleArguments),

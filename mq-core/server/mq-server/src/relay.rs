@@ -97,9 +97,10 @@ pub(crate) async fn run(arguments: &RelayArguments) -> Result<()> {
     run_until(&relay, &shutdown, || ()).await
 }
 
-/// Returns the database of `mq up --database`. It checks the URL before any server starts.
-pub(crate) fn embedded_database(url: &str) -> Result<ConfiguredDatabase> {
-    let options = RelayDatabaseOptions { name: DATABASE_NAME.to_owned(), create_tables: true, ..Default::default() };
+/// Returns the `--database` of `mq up` and `mq crash-test`. It checks the URL, and does not connect yet.
+pub(crate) fn embedded_database(url: &str, groups: Vec<String>) -> Result<ConfiguredDatabase> {
+    let name = DATABASE_NAME.to_owned();
+    let options = RelayDatabaseOptions { name, groups, create_tables: true, ..Default::default() };
     if url.starts_with("sqlite:") && !url.contains("mode=") {
         // This mode creates a missing file.
         let separator = if url.contains('?') { '&' } else { '?' };

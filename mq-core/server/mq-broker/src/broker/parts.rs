@@ -1,7 +1,7 @@
 //! The parts of a broker that group the types of lower folders: metadata, delivery, peers and metrics.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mq_protocol::body::{SubscriptionGroupConfig, TopicConfig};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::role::initial_registration_role;
 use super::timer_state::TimerState;
 use super::topic_copy::TopicSyncOffsetFile;
-use super::{Log, LogRead};
+use super::{DeliveryHook, Log, LogRead};
 use crate::config::BrokerConfig;
 use crate::delivery::delayed_retries::DelayedRetries;
 use crate::delivery::lite::LiteParents;
@@ -147,6 +147,8 @@ pub(crate) struct PeerRegistries {
     /// The claims that this broker keeps as a voter. `None` until it leads.
     pub(crate) rate_claims: Mutex<Option<ClaimTable>>,
     pub(crate) name_servers: NameServerState,
+    /// Only a test sets it.
+    pub(crate) delivery_hook: OnceLock<Arc<dyn DeliveryHook>>,
 }
 
 impl PeerRegistries {
@@ -164,6 +166,7 @@ impl PeerRegistries {
                 config.security.connector(),
                 initial_registration_role(&config.replication),
             ),
+            delivery_hook: OnceLock::new(),
         }
     }
 

@@ -195,6 +195,7 @@ pub(super) fn peek(
                 limits,
                 selector: None,
                 conflict: None,
+                hook: None,
             };
             let Some(pulled) = reader.read(log, read)? else { continue };
             bytes += pulled.bytes;
@@ -409,10 +410,11 @@ impl QueueScan<'_> {
     ) -> Result<Option<PulledRecords>, BrokerError> {
         // A retry has matched a filter before, so it is never skipped. If no member wants it now, any of them gets it.
         let selector = (self.mark == PopTopicKind::Normal).then_some(&*self.options.selector);
-        let GroupQueue { topic, queue_id, .. } = self.group_queue;
+        let GroupQueue { topic, group, queue_id } = self.group_queue;
+        let hook = self.broker.read_hook(group, self.request.order);
         reader.read(
             &self.broker.log,
-            QueueRead { topic, queue: *queue_id, from, limits, selector, conflict: self.conflict },
+            QueueRead { topic, queue: *queue_id, from, limits, selector, conflict: self.conflict, hook },
         )
     }
 

@@ -225,6 +225,7 @@ fn queue_read(read: &QueueReadRequest, limits: PullLimits) -> QueueRead<'_> {
         limits,
         selector: Some(&*read.selector),
         conflict: read.conflict.as_ref(),
+        hook: None,
     }
 }
 
@@ -238,7 +239,8 @@ pub(super) fn read(
     let Broker { settings, log, .. } = broker;
     let permitted = PullLimits { messages: permit.messages(), ..read.wanted };
     let limits = lower(transfer_limits(settings, log, &read.topic, read.queue_id, read.from)?, permitted);
-    let Some(mut pulled) = reader.select(log, queue_read(read, limits))? else { return Ok(None) };
+    let hook = broker.read_hook(&read.group.group_name, false);
+    let Some(mut pulled) = reader.select(log, QueueRead { hook, ..queue_read(read, limits) })? else { return Ok(None) };
     if read.from > pulled.max && read.from <= log.store.queue_end(&read.topic, read.queue_id) {
         // The reader comes from a slave, which shows messages a moment before its master does.
         (pulled.status, pulled.next) = (PullStatus::OffsetOverflowOne, read.from);

@@ -73,7 +73,10 @@ impl Service {
             match settlement {
                 Settlement::Ack => ack_all(broker, from, receipts),
                 Settlement::ChangeVisibility(change) => Ok(change_all(broker, &receipts, change, None)),
-                Settlement::Failure { change, error } => {
+                Settlement::Failure { mut change, error } => {
+                    if let Some(hook) = broker.peers.delivery_hook.get() {
+                        change.invisible_time = hook.retry_delay(change.invisible_time);
+                    }
                     let error = Properties::one_line(&error, MAX_ERROR_BYTES);
                     Ok(change_all(broker, &receipts, change, Some(error.as_str())))
                 }

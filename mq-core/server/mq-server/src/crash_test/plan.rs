@@ -1,4 +1,4 @@
-//! Decides which crashes to try, from the crash points that the service has visited. Does no IO.
+//! Decides which rounds to run: those for every service, and a crash at each point that the service has visited. Does no IO.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -6,11 +6,14 @@ use std::str::FromStr;
 
 /// The points of a checkback begin with this. Without a crash, only a slow commit reaches them, which cannot be repeated.
 const CHECKBACK_PREFIX: &str = "check-";
+/// The rounds that follow the first one, and need no crash point. The hint of each assumes that the earlier ones have passed.
+const DELIVERY_ROUNDS: [Scenario; 4] =
+    [Scenario::Reversed, Scenario::Twice, Scenario::Restart, Scenario::KillInHandler];
 
 /// An abort at one visit of a crash point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Crash {
-    point: String,
+    pub(super) point: String,
     /// Counts from 1.
     visit: u32,
 }
@@ -19,21 +22,6 @@ impl Crash {
     /// Returns the value of `FAILPOINTS` that causes this crash.
     pub(super) fn failpoints(&self) -> String {
         format!("{}={}*off->return", self.point, self.visit - 1)
-    }
-
-    /// Returns what usually makes a check fail after this crash. A point of the service's own has no such advice.
-    pub(super) fn usual_mistake(&self) -> Option<&'static str> {
-        match self.point.split('-').next()? {
-            "inbox" => Some(
-                "the handler has an effect outside its transaction, which the next delivery repeats. Write through the handler's \
-                 transaction, and give a partner the message's idempotency_key()",
-            ),
-            "txn" | "send" | "outbox" => Some(
-                "a write and its message are not in one transaction. Run both on the transaction from begin(), and publish \
-                 before its commit",
-            ),
-            _ => None,
-        }
     }
 }
 
@@ -44,7 +32,7 @@ impl FromStr for Crash {
         let (point, visit) = text.split_once(':').unwrap_or((text, "1"));
         match visit.parse() {
             Ok(visit @ 1..) if !point.is_empty() => Ok(Self { point: point.to_owned(), visit }),
-            _ => Err("write a point, such as txn-after-half, or txn-after-half:2 for its second visit"),
+            _ => Err("write a round as the test prints it, such as reversed or txn-after-half:2"),
         }
     }
 }
@@ -58,39 +46,85 @@ impl fmt::Display for Crash {
     }
 }
 
-/// The crashes of one round. Each ends one process of the service.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct CrashSequence(pub(super) Vec<Crash>);
+/// What a round does to the service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Scenario {
+    /// Delivers one message at a time, in the order of publication. It always runs first.
+    InOrder,
+    /// Delivers the newest message first, as far as the guarantees allow.
+    Reversed,
+    /// Delivers all messages, and then all of them again.
+    Twice,
+    /// Kills the service after the requests, and after each handler.
+    Restart,
+    /// Kills the service a moment after each delivery, and discards its acknowledgements.
+    KillInHandler,
+    /// Each crash ends one process of the service. The broker delivers as usual.
+    Crashes(Vec<Crash>),
+}
 
-impl fmt::Display for CrashSequence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.iter().map(Crash::to_string).collect::<Vec<_>>().join(","))
+impl Scenario {
+    pub(super) fn crashes(&self) -> &[Crash] {
+        match self {
+            Self::Crashes(crashes) => crashes,
+            _ => &[],
+        }
+    }
+
+    /// Returns true if the deliveries should begin only after the requests.
+    pub(super) fn waits_for_requests(&self) -> bool {
+        matches!(self, Self::Reversed | Self::Restart | Self::KillInHandler)
     }
 }
 
-/// The rounds that have not run yet.
+impl FromStr for Scenario {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match DELIVERY_ROUNDS.into_iter().chain([Self::InOrder]).find(|round| round.to_string().as_str() == text) {
+            Some(round) => Ok(round),
+            None => text.split(',').map(Crash::from_str).collect::<Result<Vec<_>, _>>().map(Self::Crashes),
+        }
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InOrder => f.write_str("in-order"),
+            Self::Reversed => f.write_str("reversed"),
+            Self::Twice => f.write_str("twice"),
+            Self::Restart => f.write_str("restart"),
+            Self::KillInHandler => f.write_str("kill-in-handler"),
+            Self::Crashes(crashes) => f.write_str(&crashes.iter().map(Crash::to_string).collect::<Vec<_>>().join(",")),
+        }
+    }
+}
+
+/// The rounds after the first one that have not run yet.
 #[derive(Debug, Default)]
-pub(super) struct CrashPlan {
-    rounds: VecDeque<CrashSequence>,
+pub(super) struct RoundPlan {
+    rounds: VecDeque<Scenario>,
     /// How often each known point was visited.
     visit_counts: BTreeMap<String, u32>,
     /// The visits that have no round, because their point has reached the limit.
     pub(super) omitted_visits: usize,
 }
 
-impl CrashPlan {
-    pub(super) fn only(crashes: CrashSequence) -> Self {
-        Self { rounds: [crashes].into(), ..Self::default() }
+impl RoundPlan {
+    pub(super) fn only(scenario: &Scenario) -> Self {
+        let rounds = if *scenario == Scenario::InOrder { VecDeque::new() } else { VecDeque::from([scenario.clone()]) };
+        Self { rounds, ..Self::default() }
     }
 
-    /// Plans a round for each visit, because a script's second transaction may have a mistake that its first one has not.
+    /// Plans a crash at each visit, because a script's second transaction may have a mistake that its first one has not.
     pub(super) fn from_visits(visits: &[String], max_visits: u32) -> Self {
-        let mut plan = Self::default();
+        let mut plan = Self { rounds: DELIVERY_ROUNDS.into(), ..Self::default() };
         for point in visits.iter().filter(|point| !point.starts_with(CHECKBACK_PREFIX)) {
             let count = plan.visit_counts.entry(point.clone()).or_default();
             *count += 1;
             if *count <= max_visits {
-                plan.rounds.push_back(CrashSequence(vec![Crash { point: point.clone(), visit: *count }]));
+                plan.rounds.push_back(Scenario::Crashes(vec![Crash { point: point.clone(), visit: *count }]));
             } else {
                 plan.omitted_visits += 1;
             }
@@ -99,18 +133,18 @@ impl CrashPlan {
     }
 
     /// Plans a further crash at each point that the service has visited only after `crashes`, for example in a checkback.
-    pub(super) fn add_recovery(&mut self, crashes: &CrashSequence, recovery_visits: &[String]) {
+    pub(super) fn add_recovery(&mut self, crashes: &[Crash], recovery_visits: &[String]) {
         for point in recovery_visits {
             if !self.visit_counts.contains_key(point) {
                 self.visit_counts.insert(point.clone(), 1);
-                let mut longer = crashes.clone();
-                longer.0.push(Crash { point: point.clone(), visit: 1 });
-                self.rounds.push_back(longer);
+                let mut longer = crashes.to_vec();
+                longer.push(Crash { point: point.clone(), visit: 1 });
+                self.rounds.push_back(Scenario::Crashes(longer));
             }
         }
     }
 
-    pub(super) fn pop(&mut self) -> Option<CrashSequence> {
+    pub(super) fn pop(&mut self) -> Option<Scenario> {
         self.rounds.pop_front()
     }
 
@@ -136,13 +170,23 @@ mod tests {
             ("a b", "b c c d", "a b a,c a,d", 0),
             ("a check-x", "check-x", "a a,check-x", 0),
         ] {
-            let mut plan = CrashPlan::from_visits(&visits(first), 2);
+            let mut plan = RoundPlan::from_visits(&visits(first), 2);
             let mut rounds = Vec::new();
-            while let Some(crashes) = plan.pop() {
-                plan.add_recovery(&crashes, &visits(recovery));
-                rounds.push(crashes.to_string());
+            while let Some(round) = plan.pop() {
+                if let Scenario::Crashes(crashes) = &round {
+                    plan.add_recovery(crashes, &visits(recovery));
+                    rounds.push(round.to_string());
+                }
             }
             assert_eq!((rounds.join(" ").as_str(), plan.omitted_visits), (expected, omitted), "{first}");
+        }
+    }
+
+    #[test]
+    fn printed_name_selects_its_round() {
+        let crashes = vec![Crash { point: "a".into(), visit: 2 }, Crash { point: "b".into(), visit: 1 }];
+        for round in DELIVERY_ROUNDS.into_iter().chain([Scenario::InOrder, Scenario::Crashes(crashes)]) {
+            assert_eq!(round.to_string().parse::<Scenario>().unwrap(), round);
         }
     }
 

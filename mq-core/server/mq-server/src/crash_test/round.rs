@@ -1,249 +1,434 @@
-//! One round of a crash test, on a broker of its own: drives the service, waits until it has recovered, and runs the check. Then
-//! it delivers each message again, and runs the check once more.
+//! One round of a crash test, on a broker of its own: drives the service, delivers its messages and timers as the round's scenario
+//! says, and runs the check.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::ErrorKind;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use mq_admin::{Admin, OffsetResetTarget};
-use mq_client::{ClientOptions, Filter, QueueOffset, SecurityOptions, UnixMillis};
-use mq_embedded::TestBroker;
+use anyhow::{Context, Result, ensure};
+use mq_client::SecurityOptions;
 use mq_process::CrashDriver;
-use mq_protocol::body::TxnListQuery;
+use mq_protocol::body::PoppedMessageQuery;
 use mq_protocol::topic;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+use txn_relay::start_relay;
+use txn_sdk::{RelayOptions, TxnRelay};
 
 use super::CrashTestOptions;
-use super::plan::CrashSequence;
+use super::broker::RoundBroker;
+use super::hint::{Evidence, ends_in_handler, likely_cause};
+use super::interceptor::{Delivery, DeliveryOrder, Interceptor, Subscription};
+use super::pending::{HANDLER_WAIT, WaitGoal};
+use super::plan::Scenario;
 use super::service::{OutputTail, ScriptError, ShellCommand, visits_file};
-use crate::admin;
+use super::timers::{Timer, TimerAction, TimerQueue, timers_in};
 use crate::banner::print_line;
+use crate::relay::embedded_database;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SCRIPT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// One reading can miss work that moves from a half message to its queue, so the broker must be idle for several.
 const SETTLED_AFTER: Duration = Duration::from_millis(300);
-/// A consumer that has started before its topic existed looks for it again within this time.
+/// The consumers of one service join within this time of each other.
 const JOINED_AFTER: Duration = Duration::from_secs(3);
-/// A service that has been idle for this long will not reach its crash point. An outbox waits six seconds for the lease of a
-/// crashed process.
-const UNREACHED_AFTER: Duration = Duration::from_secs(10);
-/// How long a failing check is repeated. The broker cannot see work that waits inside the service, such as rows of an outbox.
+/// A service that has been idle for this long will not publish, subscribe or crash any more. An outbox waits six seconds for the
+/// lease of a crashed process.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+/// How long messages wait for the end of `--drive`, which may itself wait for their effect.
+const MAX_HOLD: Duration = Duration::from_secs(10);
+/// The time for a message to reach its handler before [`Scenario::KillInHandler`] kills the service.
+const KILL_DELAY: Duration = Duration::from_millis(100);
+/// How long a failing check is repeated. The broker cannot see work that waits inside the service.
 const CHECK_GRACE_PERIOD: Duration = Duration::from_secs(15);
-/// The limit of keys whose timelines a failure shows.
-const MAX_TIMELINES: usize = 5;
+/// Each kill of a round costs a start of the service.
+const MAX_KILLS: usize = 20;
+/// Ends a round whose handlers publish in a cycle.
+const MAX_DELIVERIES: usize = 500;
 
-/// Consumer groups with their topics.
-pub(super) type Subscriptions = Vec<(String, String)>;
-
-pub(super) enum RoundResult {
-    /// It has the points that the service has visited after its last crash.
-    Passed { recovery_visits: Vec<String> },
+/// What a round has observed, if its check has passed.
+pub(super) struct RoundReport {
+    pub(super) subscriptions: BTreeSet<Subscription>,
+    /// The subscriptions that have got a message.
+    pub(super) served: BTreeSet<Subscription>,
+    /// The points that the service has visited after its last planned crash.
+    pub(super) visits: Vec<String>,
     /// The service has not crashed as planned, for example because it has handled two messages in one batch this time.
-    Unreached,
+    pub(super) has_missed_crash: bool,
+    pub(super) omissions: BTreeSet<Omission>,
+}
+
+/// Why a round has done only a part of its scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Omission {
+    HoldExpired,
+    KillLimit,
+}
+
+impl fmt::Display for Omission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::HoldExpired => {
+                write!(
+                    f,
+                    "--drive did not succeed in the {} s for which its messages were withheld",
+                    MAX_HOLD.as_secs()
+                )
+            }
+            Self::KillLimit => write!(f, "it kills the service at most {MAX_KILLS} times"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Acknowledgements {
+    Keep,
+    Discard,
 }
 
 pub(super) struct Round<'a> {
     options: &'a CrashTestOptions,
-    /// Those of the round without a crash. The broker may not know them while the service restarts.
-    subscriptions: Subscriptions,
-    admin: Admin,
-    broker: TestBroker,
+    scenario: &'a Scenario,
+    /// The subscriptions of the first round. The broker may not know them while the service starts.
+    expected: &'a BTreeSet<Subscription>,
+    relay: Option<TxnRelay>,
+    broker: RoundBroker,
     directory: TempDir,
     service_output: OutputTail,
+    /// What the test has done to the service, for the report of a failure.
+    steps: Vec<String>,
+    delivered: Vec<Delivery>,
+    kills: usize,
+    omissions: BTreeSet<Omission>,
+    timers: TimerQueue,
+    /// The result of the check before the first timer fired early. Only the first round runs that check.
+    check_before_timers: Option<bool>,
 }
 
 impl<'a> Round<'a> {
-    pub(super) async fn start(options: &'a CrashTestOptions, subscriptions: Subscriptions) -> Result<Self> {
-        let broker = TestBroker::start().await.context("cannot start the test's broker")?;
-        let client = ClientOptions { request_timeout: options.timeout, ..ClientOptions::new(broker.name_servers()) };
-        let admin = Admin::new(client.security(SecurityOptions::default()))?;
-        let directory = TempDir::new()?;
-        let round = Self { options, subscriptions, admin, broker, directory, service_output: OutputTail::default() };
+    pub(super) async fn start(
+        options: &'a CrashTestOptions,
+        scenario: &'a Scenario,
+        expected: &'a BTreeSet<Subscription>,
+    ) -> Result<Self> {
+        let interceptor = Interceptor::new(scenario.crashes().is_empty());
+        let broker = Box::pin(RoundBroker::start(interceptor, options.timeout)).await;
+        let mut round = Self {
+            options,
+            scenario,
+            expected,
+            relay: None,
+            broker: broker.context("cannot start the test's broker")?,
+            directory: TempDir::new()?,
+            service_output: OutputTail::default(),
+            steps: Vec::new(),
+            delivered: Vec::new(),
+            kills: 0,
+            omissions: BTreeSet::new(),
+            timers: TimerQueue::default(),
+            check_before_timers: None,
+        };
         if let Some(reset) = &options.reset {
             round.command("--reset", reset).run(options.timeout).await?.inspect_err(ScriptError::print_output)?;
+        }
+        // The relay starts after the reset, which may delete the database.
+        if let Some(url) = &options.database {
+            round.relay = Some(Box::pin(round.open_relay(url)).await.context("the relay cannot start")?);
         }
         Ok(round)
     }
 
-    /// Runs the service without a crash. Returns the points that it has visited, and what it consumes.
-    pub(super) async fn learn(self) -> Result<(Vec<String>, Subscriptions)> {
-        let mut service = self.service(&CrashSequence::default());
-        let result = Box::pin(self.learn_from(&mut service)).await;
-        self.finish("Without a crash", service, result).await
+    async fn open_relay(&self, url: &str) -> Result<TxnRelay> {
+        let database = embedded_database(url, self.options.groups.clone())?;
+        let name_servers = self.broker.addresses().name_servers;
+        let options = RelayOptions { name_servers, security: Some(SecurityOptions::default()), max_connections: None };
+        let relay = start_relay(options, vec![database])?;
+        timeout(self.options.timeout, relay.opened()).await.context("the database does not respond")??;
+        Ok(relay)
     }
 
     /// `title` names the round if it fails.
-    pub(super) async fn crash(self, title: &str, crashes: &CrashSequence) -> Result<RoundResult> {
-        let mut service = self.service(crashes);
-        let result = Box::pin(self.crash_and_check(&mut service)).await;
-        self.finish(title, service, result).await
-    }
-
-    async fn learn_from(&self, service: &mut CrashDriver) -> Result<(Vec<String>, Subscriptions)> {
-        service.start()?;
-        self.drive(service).await?;
-        service.run_during(self.wait_for_first_visit()).await?;
-        // Nothing says yet which consumers have to join, so this round is patient.
-        service.run_during(self.check(self.options.timeout)).await?;
-        service.run_during(self.wait_until_idle(JOINED_AFTER)).await?;
-        let visits = self.visits(0)?;
-        ensure!(
-            !self.admin.user_topics().await?.is_empty(),
-            "the service has not used the test's broker: let it read the address from NAMESRV_ADDR"
-        );
-        let subscriptions = self.current_subscriptions().await?;
-        self.deliver_again_and_check(service, &subscriptions).await?;
-        Ok((visits, subscriptions))
-    }
-
-    async fn crash_and_check(&self, service: &mut CrashDriver) -> Result<RoundResult> {
-        service.start()?;
-        self.drive(service).await?;
-        while service.has_planned_crash() {
-            tokio::select! {
-                crashed = service.wait_for_crash() => crashed?,
-                idle = self.wait_until_idle(UNREACHED_AFTER) => {
-                    idle?;
-                    service.run_during(self.check(CHECK_GRACE_PERIOD)).await?;
-                    return Ok(RoundResult::Unreached);
-                }
-            }
-            service.start()?;
-        }
-        service.run_during(self.check(CHECK_GRACE_PERIOD)).await?;
-        let recovery_visits = self.visits(service.crashes())?;
-        self.deliver_again_and_check(service, &self.current_subscriptions().await?).await?;
-        Ok(RoundResult::Passed { recovery_visits })
-    }
-
-    /// Ends the round. After a failure it first prints the timelines, for which the service reads its inbox.
-    async fn finish<T>(&self, title: &str, mut service: CrashDriver, result: Result<T>) -> Result<T> {
+    pub(super) async fn run(mut self, title: &str) -> Result<RoundReport> {
+        let command = self.command("--run", &self.options.run);
+        let directory = self.directory.path().to_owned();
+        let mut service = command.into_service(directory, self.scenario.crashes(), self.service_output.clone());
+        let result = Box::pin(self.play(&mut service)).await;
+        // The timelines come first, because the service reads its inbox for them.
         if let Err(error) = &result {
             print_line(format_args!("{title}: FAILED"));
-            if let Some(script) = error.downcast_ref::<ScriptError>() {
-                script.print_output();
-            }
-            if !self.visits(0)?.is_empty()
-                && let Err(error) = Box::pin(self.print_timelines()).await
-            {
-                print_line(format_args!("Cannot read the timelines of the messages: {error:#}"));
-            }
+            Box::pin(self.print_failure(error)).await;
         }
         service.kill().await?;
-        if result.is_err() {
+        if let Err(error) = &result {
             self.service_output.print("--run");
+            if let Some(cause) = likely_cause(self.scenario, self.evidence(error)) {
+                print_line(format_args!("\nThe likely cause: {cause}."));
+            }
         }
-        self.admin.client().close();
+        if let Some(relay) = self.relay.take() {
+            Box::pin(relay.shutdown()).await;
+        }
+        self.broker.close();
         result
     }
 
+    async fn play(&mut self, service: &mut CrashDriver) -> Result<RoundReport> {
+        service.start()?;
+        self.drive(service).await?;
+        if self.scenario.crashes().is_empty() {
+            service.run_during(self.wait_for_first_message()).await?;
+        }
+        match self.scenario {
+            Scenario::InOrder => service.run_during(self.wait_for_consumers()).await?,
+            Scenario::Reversed | Scenario::KillInHandler => {}
+            Scenario::Twice => {
+                self.settle(service).await?;
+                self.broker.interceptor.repeat(&self.delivered);
+            }
+            Scenario::Restart => {
+                service.run_during(self.wait_for(WaitGoal::AllRead, SETTLED_AFTER)).await?;
+                self.restart(service, Acknowledgements::Keep).await?;
+            }
+            Scenario::Crashes(_) => self.wait_for_crashes(service).await?,
+        }
+        self.check(service).await?;
+        Ok(RoundReport {
+            subscriptions: self.broker.subscriptions().await?,
+            served: self.broker.interceptor.served(),
+            visits: self.visits(service.crashes())?,
+            has_missed_crash: service.has_planned_crash(),
+            omissions: self.omissions.clone(),
+        })
+    }
+
     /// Runs the script until it succeeds or the service has crashed. Any other failure may mean that the service is still starting.
-    async fn drive(&self, service: &mut CrashDriver) -> Result<()> {
+    async fn drive(&mut self, service: &mut CrashDriver) -> Result<()> {
         let deadline = Instant::now() + self.options.timeout;
-        let script = self.command("--drive", &self.options.drive);
         while service.crashes() == 0 {
-            let result = service.run_during(script.run(self.options.timeout)).await?;
+            let result = service.run_during(self.drive_once()).await?;
+            // A request may fail because it needs the effect of a withheld message.
+            if self.scenario.waits_for_requests() && self.broker.interceptor.has_withheld_for(MAX_HOLD) {
+                self.omissions.insert(Omission::HoldExpired);
+                break;
+            }
             if result.is_ok() || Instant::now() > deadline {
                 return Ok(result?);
             }
-            let pause = async {
-                sleep(SCRIPT_RETRY_INTERVAL).await;
-                anyhow::Ok(())
-            };
-            service.run_during(pause).await?;
+            service.run_during(pause(SCRIPT_RETRY_INTERVAL)).await?;
         }
         Ok(())
     }
 
-    async fn wait_for_first_visit(&self) -> Result<()> {
-        let deadline = Instant::now() + UNREACHED_AFTER;
-        while self.visits(0)?.is_empty() {
-            if Instant::now() > deadline {
-                ensure!(
-                    visits_file(self.directory.path(), 0).exists(),
-                    "the service has no crash points: build it with `cargo build --features txn-sdk/failpoints`"
-                );
-                bail!(
-                    "--drive has reached no crash point: let it send a request that publishes a message, and let it fail \
-                     while the service does not listen yet, as `curl --fail` does"
-                );
+    /// Runs the script, and meanwhile delivers the messages that need not wait for its end.
+    async fn drive_once(&mut self) -> Result<Result<(), ScriptError>> {
+        let hold = if self.scenario.waits_for_requests() { MAX_HOLD } else { Duration::ZERO };
+        let script = self.command("--drive", &self.options.drive);
+        let mut running = Box::pin(script.run(self.options.timeout));
+        loop {
+            if self.broker.interceptor.has_withheld() && self.broker.interceptor.has_withheld_for(hold) {
+                let copy = self.send_next(DeliveryOrder::OldestFirst).await?;
+                self.wait_for_attempt(&copy, HANDLER_WAIT).await?;
             }
+            if let Ok(result) = timeout(POLL_INTERVAL, &mut running).await {
+                return result;
+            }
+        }
+    }
+
+    async fn wait_for_first_message(&self) -> Result<()> {
+        let deadline = Instant::now() + GIVE_UP_AFTER;
+        while self.broker.message_keys().await?.is_empty() {
+            // A row that is still in an outbox fails this wait with its own reason.
+            self.wait_for(WaitGoal::AllRead, Duration::ZERO).await?;
+            ensure!(
+                Instant::now() < deadline,
+                "the test's broker has received no message. --drive must publish in each round, and must fail while the \
+                 service does not listen yet, as `curl --fail` does. An outbox needs --database. A Rust service must read \
+                 NAMESRV_ADDR"
+            );
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Waits until the broker is idle, and runs the check until it passes or the grace period ends.
-    async fn check(&self, grace_period: Duration) -> Result<()> {
-        self.wait_until_idle(SETTLED_AFTER).await?;
-        let deadline = Instant::now() + grace_period;
-        let mut is_repeated = false;
+    /// Waits until the consumers have joined. A service may have none, so the timeout is no error.
+    async fn wait_for_consumers(&self) -> Result<()> {
+        let started = Instant::now();
+        let mut is_announced = false;
+        while self.broker.subscriptions().await?.is_empty() {
+            if started.elapsed() > self.options.timeout {
+                return Ok(());
+            }
+            if !is_announced && started.elapsed() > GIVE_UP_AFTER {
+                is_announced = true;
+                print_line("No consumer has joined yet. The test waits for one until --timeout ends.");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.wait_for(WaitGoal::AllRead, JOINED_AFTER).await
+    }
+
+    /// Returns after the last planned crash, or once the service is idle without it.
+    async fn wait_for_crashes(&mut self, service: &mut CrashDriver) -> Result<()> {
         loop {
-            let result = self.command("--check", &self.options.check).run(self.options.timeout).await?;
-            if result.is_ok() || Instant::now() > deadline {
-                return Ok(result?);
+            self.settle(service).await?;
+            if !service.has_planned_crash() {
+                return Ok(());
             }
-            if !is_repeated {
-                print_line(format_args!(
-                    "The check fails for now, and is repeated for up to {} s.",
-                    grace_period.as_secs()
-                ));
-                is_repeated = true;
+            tokio::select! {
+                crashed = service.wait_for_crash() => crashed?,
+                idle = self.wait_for(WaitGoal::AllHandled, GIVE_UP_AFTER) => return idle,
             }
-            self.wait_until_idle(SETTLED_AFTER).await?;
+            service.start()?;
         }
     }
 
-    async fn deliver_again_and_check(&self, service: &mut CrashDriver, subscriptions: &Subscriptions) -> Result<()> {
-        service.run_during(self.wait_until_idle(SETTLED_AFTER)).await?;
-        // A running consumer could commit its old offsets over the reset ones.
+    /// Settles the round, and runs the check until it passes or the grace period ends.
+    async fn check(&mut self, service: &mut CrashDriver) -> Result<()> {
+        self.settle(service).await?;
+        let deadline = Instant::now() + CHECK_GRACE_PERIOD;
+        let mut result = service.run_during(self.check_once()).await?;
+        if result.is_err() {
+            print_line(format_args!(
+                "The check fails for now, and is repeated for up to {} s.",
+                CHECK_GRACE_PERIOD.as_secs()
+            ));
+        }
+        while result.is_err() && Instant::now() < deadline {
+            self.settle(service).await?;
+            result = service.run_during(self.check_once()).await?;
+        }
+        Ok(result?)
+    }
+
+    async fn check_once(&self) -> Result<Result<(), ScriptError>> {
+        self.command("--check", &self.options.check).run(self.options.timeout).await
+    }
+
+    /// Delivers all messages, and then the timers one by one. A long timer therefore overtakes no other message.
+    async fn settle(&mut self, service: &mut CrashDriver) -> Result<()> {
+        loop {
+            self.deliver_all(service).await?;
+            let mut records = self.broker.read_topic(topic::TIMER).await?;
+            records.extend(self.broker.read_topic(topic::SCHEDULE).await?);
+            let Some(timer) = self.timers.next(timers_in(&records)) else { return Ok(()) };
+            service.run_during(self.fire(&timer)).await?;
+        }
+    }
+
+    async fn fire(&mut self, timer: &Timer) -> Result<()> {
+        match timer.action(mq_client::now()) {
+            TimerAction::Wait(duration) => sleep(duration).await,
+            TimerAction::FireEarly if self.options.no_early_timers => {}
+            TimerAction::FireEarly => {
+                if *self.scenario == Scenario::InOrder && self.check_before_timers.is_none() {
+                    self.check_before_timers = Some(self.check_once().await?.is_ok());
+                }
+                self.steps.push(format!("fired the timer {} early", timer.message));
+                self.broker.send(&timer.message).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when no message is withheld, and each group has handled its messages.
+    async fn deliver_all(&mut self, service: &mut CrashDriver) -> Result<()> {
+        loop {
+            service.run_during(self.wait_for(WaitGoal::AllHandled, SETTLED_AFTER)).await?;
+            if !self.broker.interceptor.has_withheld() {
+                return Ok(());
+            }
+            self.deliver_next(service).await?;
+        }
+    }
+
+    async fn deliver_next(&mut self, service: &mut CrashDriver) -> Result<()> {
+        let is_reversed = *self.scenario == Scenario::Reversed;
+        let order = if is_reversed { DeliveryOrder::NewestFirst } else { DeliveryOrder::OldestFirst };
+        let copy = service.run_during(self.send_next(order)).await?;
+        let kill_after = match self.scenario {
+            Scenario::Restart => Some(HANDLER_WAIT),
+            Scenario::KillInHandler => Some(KILL_DELAY),
+            _ => None,
+        };
+        match kill_after {
+            Some(limit) if self.kills < MAX_KILLS => {
+                let has_attempted = service.run_during(self.wait_for_attempt(&copy, limit)).await?;
+                // A repeated delivery would rebuild the memory that a restart loses.
+                let keeps = has_attempted && *self.scenario == Scenario::Restart;
+                self.restart(service, if keeps { Acknowledgements::Keep } else { Acknowledgements::Discard }).await?;
+            }
+            Some(_) => self.omissions.extend([Omission::KillLimit]),
+            None => {}
+        }
+        service.run_during(self.wait_for_attempt(&copy, HANDLER_WAIT)).await?;
+        Ok(())
+    }
+
+    /// Sends one withheld message to its group, and returns where the copy is.
+    async fn send_next(&mut self, order: DeliveryOrder) -> Result<PoppedMessageQuery> {
+        ensure!(
+            self.delivered.len() < MAX_DELIVERIES,
+            "the round has more than {MAX_DELIVERIES} deliveries: let --drive send fewer requests"
+        );
+        self.wait_for(WaitGoal::AllRead, SETTLED_AFTER).await?;
+        let delivery = self.broker.interceptor.take(order).expect("the caller has seen a withheld message");
+        let copy = self.broker.deliver(&delivery).await?;
+        self.steps.push(format!("delivered {} to group {}", delivery.message, delivery.group));
+        self.delivered.push(delivery);
+        Ok(copy)
+    }
+
+    /// Kills the service, and waits until the new process reads its queues.
+    async fn restart(&mut self, service: &mut CrashDriver, acknowledgements: Acknowledgements) -> Result<()> {
+        let consumers = self.broker.consumers().await?;
         service.kill().await?;
-        let topics = self.admin.user_topics().await?;
-        for (group, topic) in subscriptions.iter().filter(|(_, topic)| topics.contains(topic)) {
-            self.admin.reset(group, topic, OffsetResetTarget::Time(UnixMillis(0))).await?;
+        self.kills += 1;
+        self.steps.push("killed the service".to_owned());
+        // The broker must see the closed connections, or a waiting pop of the dead process would take a message.
+        sleep(SETTLED_AFTER).await;
+        Box::pin(self.broker.unregister(consumers)).await?;
+        if acknowledgements == Acknowledgements::Discard {
+            Box::pin(self.broker.rewind()).await?;
+            self.steps.push("discarded its acknowledgements".to_owned());
         }
         service.start()?;
-        service.run_during(self.check(CHECK_GRACE_PERIOD)).await.context("when each message was delivered again")
+        service.run_during(self.wait_for(WaitGoal::AllRead, Duration::ZERO)).await
     }
 
-    /// Waits until nothing has been pending for this long.
-    async fn wait_until_idle(&self, duration: Duration) -> Result<()> {
+    /// Waits until a handler has succeeded or failed with a copy. Returns false if `limit` ends first.
+    async fn wait_for_attempt(&self, copy: &PoppedMessageQuery, limit: Duration) -> Result<bool> {
+        let deadline = Instant::now() + limit;
+        while !self.broker.has_attempted(copy).await? {
+            if Instant::now() > deadline {
+                return Ok(false);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(true)
+    }
+
+    /// Waits until a goal has held for this long. A wait for the handlers also ends at a withheld message, which they may need.
+    async fn wait_for(&self, goal: WaitGoal, duration: Duration) -> Result<()> {
         let started = Instant::now();
         let mut idle_since = started;
         loop {
-            match Box::pin(self.pending_work()).await? {
-                None if idle_since.elapsed() >= duration => return Ok(()),
-                None => {}
-                Some(work) if started.elapsed() > self.options.timeout => {
-                    bail!("{work} after {} s", self.options.timeout.as_secs());
-                }
-                Some(_) => idle_since = Instant::now(),
+            if goal == WaitGoal::AllHandled && self.broker.interceptor.has_withheld() {
+                return Ok(());
+            }
+            let mut pending = Box::pin(self.broker.pending_work(self.expected)).await?;
+            let waited = started.elapsed();
+            pending.retain(|work| work.kind.delays(goal, waited));
+            if let Some(work) = pending.first() {
+                let limit = work.kind.limit(self.options.timeout);
+                ensure!(waited <= limit, "{} after {} s", work.description, limit.as_secs());
+                idle_since = Instant::now();
+            } else if idle_since.elapsed() >= duration {
+                return Ok(());
             }
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Describes something that the broker still waits for. A delayed message does not count. Fails for a dead letter, because
-    /// only an operator would deliver it.
-    async fn pending_work(&self) -> Result<Option<String>> {
-        for broker in self.admin.masters().await? {
-            if let Some(dead) = self.admin.dead_letters(&broker).await?.iter().find(|dead| dead.count > 0) {
-                bail!("group {} has a dead letter", dead.group);
-            }
-            if let Some(half) = self.admin.transactions(&broker, &TxnListQuery::default()).await?.rows.first() {
-                return Ok(Some(format!("a half message of group {} still has no verdict", half.group)));
-            }
-        }
-        let behind = self.admin.lags(&self.subscriptions).await?.into_iter().find(|lag| lag.messages > 0);
-        Ok(behind.map(|lag| format!("group {} still has not handled all messages of {}", lag.group, lag.topic)))
-    }
-
-    async fn current_subscriptions(&self) -> Result<Subscriptions> {
-        Ok(self.admin.lags(&self.subscriptions).await?.into_iter().map(|lag| (lag.group, lag.topic)).collect())
     }
 
     /// Returns the points that the service has visited after this many crashes.
@@ -254,41 +439,41 @@ impl<'a> Round<'a> {
         }
     }
 
-    async fn print_timelines(&self) -> Result<()> {
-        let mut keys = BTreeSet::new();
-        // A message that was rolled back is only in the half topic.
-        for name in self.admin.user_topics().await?.into_iter().chain([topic::HALF.to_owned()]) {
-            for queue in self.admin.readable_queues(&name).await? {
-                let add_key = |message: mq_client::ReceivedMessage| {
-                    keys.insert(message.keys().next().unwrap_or(&message.message_id).to_owned());
-                    ControlFlow::Continue(())
-                };
-                self.admin.scan(&queue, QueueOffset(0), &Filter::all(), u32::MAX, add_key).await?;
+    async fn print_failure(&self, error: &anyhow::Error) {
+        if let Some(script) = error.downcast_ref::<ScriptError>() {
+            script.print_output();
+        }
+        if !self.steps.is_empty() {
+            print_line("\nWhat the test did:");
+            for step in &self.steps {
+                print_line(format_args!("    {step}"));
             }
         }
-        if keys.is_empty() {
-            print_line("\nThe broker at NAMESRV_ADDR has received no message, not even a half message.");
-        } else {
-            print_line(
-                "\nA timeline has only what is stored. It does not show a run of a handler that the crash has ended.",
-            );
+        // In the other rounds, a timeline would show the test's copies as the service's messages.
+        if !self.scenario.crashes().is_empty()
+            && let Err(error) = Box::pin(self.broker.print_timelines()).await
+        {
+            print_line(format_args!("Cannot read the timelines of the messages: {error:#}"));
         }
-        for key in keys.iter().take(MAX_TIMELINES) {
-            print_line(format_args!("\nThe timeline of {key}:"));
-            admin::print_timeline(&self.admin.explain(key, None).await?);
+    }
+
+    fn evidence(&self, error: &anyhow::Error) -> Evidence {
+        let before_last_crash = self.scenario.crashes().len().saturating_sub(1);
+        Evidence {
+            has_crashed_in_handler: self.visits(before_last_crash).is_ok_and(|visits| ends_in_handler(&visits)),
+            has_failed_check: error.downcast_ref().is_some_and(ScriptError::is_failed_check),
+            has_passed_before_timers: self.check_before_timers == Some(true),
+            has_reordered: !self.delivered.is_sorted_by_key(|delivery| delivery.log_offset),
+            follows_all_rounds: self.options.at.is_none(),
         }
-        if keys.len() > MAX_TIMELINES {
-            print_line(format_args!("\n{} more keys have a timeline.", keys.len() - MAX_TIMELINES));
-        }
-        Ok(())
     }
 
     fn command(&self, flag: &'static str, line: &str) -> ShellCommand {
-        ShellCommand { flag, line: line.to_owned(), name_servers: self.broker.name_servers() }
+        ShellCommand { flag, line: line.to_owned(), addresses: self.broker.addresses() }
     }
+}
 
-    fn service(&self, crashes: &CrashSequence) -> CrashDriver {
-        let command = self.command("--run", &self.options.run);
-        command.into_service(self.directory.path().to_owned(), crashes, self.service_output.clone())
-    }
+async fn pause(duration: Duration) -> Result<()> {
+    sleep(duration).await;
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Runs the user's commands: the scripts until they end, and each process of the service. Knows no broker.
+//! Runs the user's commands: the scripts until they end, and each process of the service.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -8,12 +8,12 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use anyhow::Result;
-use mq_client::SecurityOptions;
 use mq_process::failpoints::{FAILPOINTS_VARIABLE, VISITS_VARIABLE};
 use mq_process::{CrashDriver, Process, ProcessStart};
 use tokio::process::Command;
 
-use super::plan::{Crash, CrashSequence};
+use super::environment::BrokerAddresses;
+use super::plan::Crash;
 use crate::banner::print_line;
 
 /// How many lines of a command's output a failure shows.
@@ -48,7 +48,7 @@ pub(super) struct ShellCommand {
     /// The flag that has named it, such as `--check`.
     pub(super) flag: &'static str,
     pub(super) line: String,
-    pub(super) name_servers: String,
+    pub(super) addresses: BrokerAddresses,
 }
 
 /// A script has exited with an error, or has not ended in time.
@@ -97,18 +97,16 @@ impl ShellCommand {
 
     fn command(&self) -> Command {
         let mut command = Command::new("sh");
-        command.args(["-c", &self.line]).env("NAMESRV_ADDR", &self.name_servers).env("NO_COLOR", "1");
-        // The test's broker has neither users nor TLS.
-        for name in SecurityOptions::VARIABLES.into_iter().chain([FAILPOINTS_VARIABLE, VISITS_VARIABLE]) {
-            command.env_remove(name);
-        }
+        command.args(["-c", &self.line]).env("NO_COLOR", "1");
+        command.env_remove(FAILPOINTS_VARIABLE).env_remove(VISITS_VARIABLE);
+        self.addresses.apply(&mut command);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
     /// Returns the driver of the service that this command runs. The service records its visits in `directory`.
-    pub(super) fn into_service(self, directory: PathBuf, planned: &CrashSequence, output: OutputTail) -> CrashDriver {
-        CrashDriver::new(planned.0.iter().map(Crash::failpoints).collect(), move |start| {
+    pub(super) fn into_service(self, directory: PathBuf, planned: &[Crash], output: OutputTail) -> CrashDriver {
+        CrashDriver::new(planned.iter().map(Crash::failpoints).collect(), move |start| {
             let ProcessStart { crashes, failpoints } = start;
             let mut command = self.command();
             command.env(VISITS_VARIABLE, visits_file(&directory, crashes));

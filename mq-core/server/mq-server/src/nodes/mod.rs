@@ -30,7 +30,7 @@ const SLOW_START: Duration = Duration::from_secs(30);
 
 /// Runs `mq up`, with one node or with several.
 pub(crate) async fn up(options: &UpOptions) -> Result<()> {
-    let database = options.database.as_deref().map(relay::embedded_database).transpose()?;
+    let database = options.database.as_deref().map(|url| relay::embedded_database(url, Vec::new())).transpose()?;
     if options.nodes == 1 && options.brokers == 1 {
         return servers::up(options, database).await;
     }

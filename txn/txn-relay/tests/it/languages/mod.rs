@@ -3,6 +3,7 @@
 
 mod connections;
 mod crash_table;
+mod crash_test;
 mod crashes;
 mod database;
 mod database_faults;

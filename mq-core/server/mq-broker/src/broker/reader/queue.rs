@@ -10,7 +10,7 @@ use tracing::error;
 
 use super::fetch::{FetchedRecords, offset_too_small};
 use super::log_read::{ArchiveRead, LogRead};
-use crate::broker::Log;
+use crate::broker::{Log, ReadHook};
 use crate::delivery::pop::GroupQueue;
 use crate::error::BrokerError;
 use crate::peers::clients::FilterConflict;
@@ -30,6 +30,8 @@ pub(crate) struct QueueRead<'r> {
     pub(crate) selector: Option<&'r MessageSelector>,
     /// `None`: no consumer of the reader's group has another filter.
     pub(crate) conflict: Option<&'r FilterConflict>,
+    /// `None` outside a test.
+    pub(crate) hook: Option<ReadHook<'r>>,
 }
 
 impl QueueRead<'_> {
@@ -37,7 +39,9 @@ impl QueueRead<'_> {
         if self.conflict.is_some_and(|conflict| conflict.is_for_others(record)) {
             return FilterDecision::Stop;
         }
-        if self.selector.is_none_or(|selector| selector.matches(record)) {
+        if self.selector.is_none_or(|selector| selector.matches(record))
+            && self.hook.is_none_or(|hook| hook.allows(record))
+        {
             FilterDecision::Take
         } else {
             FilterDecision::Skip
@@ -101,11 +105,11 @@ impl QueueReader {
 
     /// Selects messages, which the caller passes to [`Log::load`] if they are cold. `None`: the read is pending.
     pub(crate) fn select(&mut self, log: &Log, read: QueueRead<'_>) -> Result<Option<PulledRecords>, BrokerError> {
-        let QueueRead { topic, queue, from, limits, selector, conflict } = read;
+        let QueueRead { topic, queue, from, limits, selector, conflict, hook } = read;
         let accepts = |tags_code| conflict.is_some() || selector.is_none_or(|selector| selector.may_match(tags_code));
         let decide = |record: &[u8]| read.decide(record);
         let mut filter = PullFilter { entry: &accepts, record: None };
-        if conflict.is_some() || selector.is_some_and(MessageSelector::reads_records) {
+        if conflict.is_some() || hook.is_some() || selector.is_some_and(MessageSelector::reads_records) {
             filter.record = Some(RecordFilter { decide: &decide, cold_below: log.cold_below() });
         }
         if let Some(pulled) = log.pull_local(topic, queue, from, limits, filter).map_err(|error| read.failure(error))? {
