@@ -6,7 +6,7 @@ use mq_testkit::process::shop_launcher;
 use seckill_demo::replay::{CrashKind, POINTS};
 use serde_json::{Value, json};
 
-const README: &str = include_str!("../../../README.md");
+const COMPARISON: &str = include_str!("../../../docs/comparison.md");
 
 /// Runs a replay whose claims must hold, and which must log nothing. Returns what it prints.
 fn replay(arguments: &[&str]) -> String {
@@ -40,7 +40,7 @@ mod needs_redis {
 
     #[test]
     #[ignore = "needs Redis"]
-    fn readme_shows_what_the_replay_measures() {
+    fn comparison_page_shows_what_the_replay_measures() {
         let report = replay(&[
             "paid-no-red-packet",
             "--points",
@@ -50,10 +50,10 @@ mod needs_redis {
         assert_eq!(rows.len(), 5, "{report}");
         for row in rows {
             let row = row.replace(['│', '┆'], "|").split_whitespace().collect::<Vec<_>>().join(" ");
-            assert!(README.contains(&row), "README.md lacks {row}");
+            assert!(COMPARISON.contains(&row), "docs/comparison.md lacks {row}");
         }
         let crashes = POINTS.iter().filter(|point| point.crash != CrashKind::LostDisk).count();
-        assert!(README.contains(&format!("all {crashes} crash points")));
+        assert!(COMPARISON.contains(&format!("all {crashes} crash points")));
     }
 
     #[test]

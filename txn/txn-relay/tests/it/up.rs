@@ -55,7 +55,11 @@ async fn printed_insert_is_published_from_a_new_sqlite_file() {
     let url = format!("sqlite://{}", directory.path().join("shop.db").display());
     let mut mq = mq_up(directory.path(), &url);
     mq.start().unwrap();
-    execute(&SqlitePool::connect(&url).await.unwrap(), &printed_insert(&mq)).await;
+    let insert = printed_insert(&mq);
+    for readme in [include_str!("../../../../README.md"), include_str!("../../../../README.zh-CN.md")] {
+        assert!(readme.contains(&insert), "a README lacks {insert}");
+    }
+    execute(&SqlitePool::connect(&url).await.unwrap(), &insert).await;
     expect_message(&mq).await;
     assert_eq!(mq.stop().unwrap().code(), Some(0), "{}", mq.log());
 }
