@@ -154,7 +154,7 @@ impl GateReconciler {
                 self.apply_slow_actions(&sales, &slow_action_due)
             );
         };
-        shutdown.run_until_cancelled(all).await;
+        shutdown.run_until_cancelled(Box::pin(all)).await;
     }
 
     async fn refresh_sales(&self, sales: &Mutex<Vec<sale::Model>>) {
