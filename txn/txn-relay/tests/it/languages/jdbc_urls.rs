@@ -42,7 +42,8 @@ async fn relay_finds_the_schemas_of_jdbc_urls() {
         (&mysql, mysql_url.as_str(), mysql.name.as_str(), "SELECT lower(hex(id)) FROM checkback_database"),
     ] {
         let output = run("outbox", &["new-identity", "--json", "--database", url, "--schema", schema]).await;
-        assert_eq!(database.texts(query).await, output.fields(&["id"]), "{output:?}");
+        let printed: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
+        assert_eq!(database.texts(query).await, [printed["id"].as_str().unwrap()]);
     }
 
     // Neither server has a trusted certificate.
