@@ -42,3 +42,8 @@ test("nothing breaks or repairs the shop without the operator's token", async ({
   expect(changing).toContain("/demo/remedies");
   for (const path of changing) expect((await request.post(path.replace("{name}", "orders"))).status(), path).toBe(403);
 });
+
+test("nginx passes a webhook of 20 KB to the order service", async ({ request }) => {
+  const response = await request.post("/gateway/webhook", { data: { padding: "x".repeat(20_000) } });
+  expect(await response.text()).toContain("signature");
+});
