@@ -211,6 +211,15 @@ mod deliveries {
 
     #[test]
     #[ignore = "slow"]
+    fn timers_are_mentioned_but_not_blamed_if_the_check_failed_before_them() {
+        let shop = ShopPackage::new("order_mistakes", "");
+        let (_, output) =
+            shop.run("mq crash-test --run shop --drive 'curl -f -X POST $LISTEN/orders/7/place' --check false");
+        assert!(output.contains("This round has fired timers") && !output.contains("likely cause"), "{output}");
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn consumer_without_an_inbox_fails() {
         assert_fails("no-inbox", "twice", "duplicate");
     }

@@ -18,7 +18,7 @@ use txn_sdk::{RelayOptions, TxnRelay};
 
 use super::CrashTestOptions;
 use super::broker::RoundBroker;
-use super::hint::{Evidence, ends_in_handler, likely_cause};
+use super::hint::{Evidence, TIMER_RULE, ends_in_handler, likely_cause};
 use super::interceptor::{Delivery, DeliveryOrder, Interceptor, Subscription};
 use super::pending::{HANDLER_WAIT, WaitGoal};
 use super::plan::Scenario;
@@ -164,6 +164,9 @@ impl<'a> Round<'a> {
             self.service_output.print("--run");
             if let Some(cause) = likely_cause(self.scenario, self.evidence(error)) {
                 print_line(format_args!("\nThe likely cause: {cause}."));
+            } else if self.check_before_timers == Some(false) {
+                // A check that needs a timer's effect always fails before it, so the test cannot tell whether a timer is the cause.
+                print_line(format_args!("\nThis round has fired timers. {TIMER_RULE}."));
             }
         }
         if let Some(relay) = self.relay.take() {
@@ -291,7 +294,8 @@ impl<'a> Round<'a> {
         let mut result = service.run_during(self.check_once()).await?;
         if result.is_err() {
             print_line(format_args!(
-                "The check fails for now, and is repeated for up to {} s.",
+                "The check of {} fails for now, and is repeated for up to {} s.",
+                self.scenario,
                 CHECK_GRACE_PERIOD.as_secs()
             ));
         }
