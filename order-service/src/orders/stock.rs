@@ -46,6 +46,18 @@ pub(super) async fn hold(tx: &impl ConnectionTrait, order: &Order) -> Result<(),
     }
     // The products are locked now, so this read sees every other order of them. It must be the transaction's first read,
     // because that one fixes the snapshot on MySQL and MariaDB.
+    let unpaid_units: Vec<i64> = order::Entity::find()
+        .filter(order::Column::UserId.eq(order.row.user_id.as_str()))
+        .filter(order::Column::State.eq(OrderState::Created))
+        .select_only()
+        .column(order::Column::Units)
+        .into_tuple()
+        .all(tx)
+        .await?;
+    // Few buyers get past this. The join below would cost each order more than any other statement.
+    if unpaid_units.iter().sum::<i64>() <= MAX_UNPAID_UNITS {
+        return Ok(());
+    }
     let held: Vec<(String, i64)> = held_units(tx)
         .filter(order::Column::UserId.eq(order.row.user_id.as_str()))
         .filter(order_item::Column::Product.is_in(order.items.iter().map(|item| item.product.as_str())))
