@@ -53,7 +53,7 @@ pub enum OrderError {
     Declined(String),
     #[error("the payment was cancelled meanwhile, and nothing was charged")]
     PaymentCancelled,
-    #[error("{0} payments of this order have failed: place a new order")]
+    #[error("{0} payments of this order have failed: cancel it, and place a new order")]
     TooManyPayments(usize),
     #[error("the bank is processing a payment of this order: try again when it has decided")]
     PaymentUnderWay,

@@ -100,8 +100,8 @@ impl CrashReplayReport {
         for order in listed_orders {
             writeln!(f, "     {order}")?;
         }
-        writeln!(f, "2. `order-service republish` publishes the events of that time span again:")?;
-        writeln!(f, "     red packets: {}", audit.cell().replace('\n', ", "))?;
+        writeln!(f, "2. `order-service republish` publishes the time span of those orders again. The result:")?;
+        writeln!(f, "     the red packets of all paid orders: {}", audit.cell().replace('\n', ", "))?;
         writeln!(f, "A rival with a unique key could publish a time span again, too. But it has no markers, so it")?;
         writeln!(f, "cannot tell that messages are lost, or which.")
     }
@@ -148,7 +148,7 @@ fn write_step(f: &mut fmt::Formatter<'_>, time: &str, step: &str, what: &str) ->
 }
 
 fn write_summary(f: &mut fmt::Formatter<'_>, crashes: &[&CrashPointComparison]) -> fmt::Result {
-    writeln!(f, "\nCrashes that lost, doubled or invented money:")?;
+    writeln!(f, "\nCrashes that lost, doubled or invented money (the lost disk is not counted):")?;
     for variant in ShopVariant::ALL {
         let audits: Vec<_> = crashes.iter().filter_map(|row| row.audit(variant)).collect();
         let harmful = audits.iter().filter(|audit| audit.is_harmful()).count();
