@@ -206,7 +206,8 @@ mod deliveries {
     #[test]
     #[ignore = "slow"]
     fn timer_that_closes_a_paid_order_fails() {
-        assert_fails("timer-without-check", "in-order", "until a timer fired");
+        let (_, output) = assert_fails("timer-without-check", "in-order", "until a timer fired");
+        assert!(output.contains("its handler must check the state"), "{output}");
     }
 
     #[test]

@@ -68,6 +68,12 @@ impl fmt::Display for DelayLevels {
 }
 
 impl DelayLevels {
+    /// Returns the longest delay of any level, or zero if there are no levels.
+    #[must_use]
+    pub fn longest(&self) -> Duration {
+        self.delays.iter().copied().max().unwrap_or_default()
+    }
+
     /// Returns the level for a message that asks for `level`. If there is none that high, it is the last one. `None`:
     /// the message asks for no delay, or there are no levels.
     pub(crate) fn clamp(&self, level: u32) -> Option<u32> {

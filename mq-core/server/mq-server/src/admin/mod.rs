@@ -61,6 +61,7 @@ pub(crate) use explain::{ExplainOptions, explain, print_timeline};
 pub(crate) use outbox::{OutboxCommand, outbox};
 pub(crate) use output_table::OutputTable;
 pub(crate) use tier::{TierCommand, tier};
+pub(crate) use timeline::TIMER_RULE;
 pub(crate) use timestamp::{parse_duration, parse_time};
 pub(crate) use users::{UserCommand, user};
 

@@ -12,8 +12,8 @@ use super::{OutputTable, layout, timestamp};
 const SHOWN_ID_CHARS: usize = 8;
 /// A line names at most this many messages; of more it has the number.
 const NAMED_MESSAGES: usize = 3;
-/// Follows the scheduled messages, because a paid order that still shows its closing timer looks like a mistake.
-const TIMER_NOTE: &str = "    note: a timer fires even if it is no longer needed, so its handler must check the state";
+/// Accompanies every mention of a timer, because a paid order that still has its closing timer looks like a mistake.
+pub(crate) const TIMER_RULE: &str = "a timer fires even if it is no longer needed, so its handler must check the state";
 
 pub(super) fn render(explanation: &Explanation, width: usize) -> String {
     let messages: Vec<Vec<&TimelineStep>> = group_by(&explanation.timeline, |step| &step.message).collect();
@@ -48,7 +48,7 @@ fn conclusions(explanation: &Explanation, formatter: &TimelineFormatter) -> Vec<
         group_by(waiting, |one| (one.stage, shape(&one.what))).partition(|same| same[0].is_scheduled());
     let mut lines: Vec<String> = scheduled.iter().map(|same| formatter.pending(same)).collect();
     if !scheduled.is_empty() {
-        lines.push(TIMER_NOTE.to_owned());
+        lines.push(format!("    note: {TIMER_RULE}"));
     }
     lines.extend(in_progress.iter().map(|same| formatter.pending(same)));
     if in_progress.is_empty() && missing.is_empty() {
@@ -273,7 +273,7 @@ mod tests {
         let searched = vec!["the topic PAID".to_owned()];
         let text = render(&Explanation { waiting, searched, ..Explanation::default() }, 120);
         let scheduled = "scheduled: message: it is delivered to CLOSE_DUE in 29 min";
-        assert_eq!(text, format!("{scheduled}\n{TIMER_NOTE}\nnothing is missing in the topic PAID"));
+        assert_eq!(text, format!("{scheduled}\n    note: {TIMER_RULE}\nnothing is missing in the topic PAID"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use mq_admin::{Admin, Master, QueueProgress};
-use mq_broker::{BrokerConfig, Connection, NodeHandle, SendProperties, SendRequest, ServicePermit};
+use mq_broker::{BrokerConfig, Connection, DelayLevels, NodeHandle, SendProperties, SendRequest, ServicePermit};
 use mq_client::{ClientOptions, Filter, QueueOffset, ReceivedMessage, SecurityOptions, UnixMillis};
 use mq_embedded::TestBroker;
 use mq_embedded::server::FrontEnd;
@@ -57,6 +57,10 @@ impl RoundBroker {
 
     pub(super) fn addresses(&self) -> BrokerAddresses {
         BrokerAddresses { name_servers: self.servers.name_servers(), grpc: self.servers.address().to_string() }
+    }
+
+    pub(super) fn delay_levels(&self) -> &DelayLevels {
+        &self.servers.node().config().delay_levels
     }
 
     pub(super) fn close(&self) {

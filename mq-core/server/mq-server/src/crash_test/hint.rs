@@ -2,10 +2,8 @@
 
 use super::plan::Scenario;
 
-pub(super) const TIMER_RULE: &str =
-    "A timer also arrives for an order that is paid, so its handler must check the present state";
-const TIMER: &str = "the check passed until a timer fired. A timer cannot be cancelled, so its handler must check the present \
-    state. If the handler reads the clock, pass --no-early-timers";
+const TIMER: &str = "the check passed until a timer fired, so look at its handler. Pass --no-early-timers only if that \
+    handler reads the clock";
 const ORDER: &str = "a handler relies on the order of its messages. Order needs one topic, an order key and an ordered consumer, \
     and one of the three is missing";
 const DUPLICATE: &str = "a handler repeats its effect for a duplicate. Use an inbox, and write through its transaction";

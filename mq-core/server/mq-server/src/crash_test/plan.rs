@@ -3,12 +3,18 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
+
+use super::interceptor::DeliveryOrder;
+use super::pending::HANDLER_WAIT;
 
 /// The points of a checkback begin with this. Without a crash, only a slow commit reaches them, which cannot be repeated.
 const CHECKBACK_PREFIX: &str = "check-";
 /// The rounds that follow the first one, and need no crash point. The hint of each assumes that the earlier ones have passed.
 const DELIVERY_ROUNDS: [Scenario; 4] =
     [Scenario::Reversed, Scenario::Twice, Scenario::Restart, Scenario::KillInHandler];
+/// The time for a message to reach its handler before [`Scenario::KillInHandler`] kills the service.
+const KILL_DELAY: Duration = Duration::from_millis(100);
 
 /// An abort at one visit of a crash point.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +69,13 @@ pub(super) enum Scenario {
     Crashes(Vec<Crash>),
 }
 
+/// What a kill does to the acknowledgements of the killed process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Acknowledgements {
+    Keep,
+    Discard,
+}
+
 impl Scenario {
     pub(super) fn crashes(&self) -> &[Crash] {
         match self {
@@ -74,6 +87,31 @@ impl Scenario {
     /// Returns true if the deliveries should begin only after the requests.
     pub(super) fn waits_for_requests(&self) -> bool {
         matches!(self, Self::Reversed | Self::Restart | Self::KillInHandler)
+    }
+
+    pub(super) fn delivery_order(&self) -> DeliveryOrder {
+        match self {
+            Self::Reversed => DeliveryOrder::NewestFirst,
+            _ => DeliveryOrder::OldestFirst,
+        }
+    }
+
+    /// Returns how long a handler may take with a delivery before the service is killed. `None`: it is not killed.
+    pub(super) fn kill_timeout(&self) -> Option<Duration> {
+        match self {
+            Self::Restart => Some(HANDLER_WAIT),
+            Self::KillInHandler => Some(KILL_DELAY),
+            _ => None,
+        }
+    }
+
+    /// Decides about the kill that follows a delivery. `has_attempted` says that the handler had succeeded or failed by then.
+    pub(super) fn acknowledgements(&self, has_attempted: bool) -> Acknowledgements {
+        match self {
+            // A repeated delivery would rebuild the memory that a restart loses.
+            Self::Restart if has_attempted => Acknowledgements::Keep,
+            _ => Acknowledgements::Discard,
+        }
     }
 }
 

@@ -18,12 +18,13 @@ use txn_sdk::{RelayOptions, TxnRelay};
 
 use super::CrashTestOptions;
 use super::broker::RoundBroker;
-use super::hint::{Evidence, TIMER_RULE, ends_in_handler, likely_cause};
+use super::hint::{Evidence, ends_in_handler, likely_cause};
 use super::interceptor::{Delivery, DeliveryOrder, Interceptor, Subscription};
 use super::pending::{HANDLER_WAIT, WaitGoal};
-use super::plan::Scenario;
+use super::plan::{Acknowledgements, Scenario};
 use super::service::{OutputTail, ScriptError, ShellCommand, visits_file};
 use super::timers::{Timer, TimerAction, TimerQueue, timers_in};
+use crate::admin::TIMER_RULE;
 use crate::banner::print_line;
 use crate::relay::embedded_database;
 
@@ -38,8 +39,6 @@ const JOINED_AFTER: Duration = Duration::from_secs(3);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 /// How long messages wait for the end of `--drive`, which may itself wait for their effect.
 const MAX_HOLD: Duration = Duration::from_secs(10);
-/// The time for a message to reach its handler before [`Scenario::KillInHandler`] kills the service.
-const KILL_DELAY: Duration = Duration::from_millis(100);
 /// How long a failing check is repeated. The broker cannot see work that waits inside the service.
 const CHECK_GRACE_PERIOD: Duration = Duration::from_secs(15);
 /// Each kill of a round costs a start of the service.
@@ -79,12 +78,6 @@ impl fmt::Display for Omission {
             Self::KillLimit => write!(f, "it kills the service at most {MAX_KILLS} times"),
         }
     }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Acknowledgements {
-    Keep,
-    Discard,
 }
 
 pub(super) struct Round<'a> {
@@ -164,9 +157,10 @@ impl<'a> Round<'a> {
             self.service_output.print("--run");
             if let Some(cause) = likely_cause(self.scenario, self.evidence(error)) {
                 print_line(format_args!("\nThe likely cause: {cause}."));
-            } else if self.check_before_timers == Some(false) {
-                // A check that needs a timer's effect always fails before it, so the test cannot tell whether a timer is the cause.
-                print_line(format_args!("\nThis round has fired timers. {TIMER_RULE}."));
+            }
+            // This is printed even without a hint, because a check that needs a timer's effect always fails before the timer.
+            if self.check_before_timers.is_some() {
+                print_line(format_args!("\nThis round has fired timers. Note that {TIMER_RULE}."));
             }
         }
         if let Some(relay) = self.relay.take() {
@@ -316,7 +310,8 @@ impl<'a> Round<'a> {
             self.deliver_all(service).await?;
             let mut records = self.broker.read_topic(topic::TIMER).await?;
             records.extend(self.broker.read_topic(topic::SCHEDULE).await?);
-            let Some(timer) = self.timers.next(timers_in(&records)) else { return Ok(()) };
+            let timers = timers_in(&records, self.broker.delay_levels());
+            let Some(timer) = self.timers.next(timers) else { return Ok(()) };
             service.run_during(self.fire(&timer)).await?;
         }
     }
@@ -348,20 +343,11 @@ impl<'a> Round<'a> {
     }
 
     async fn deliver_next(&mut self, service: &mut CrashDriver) -> Result<()> {
-        let is_reversed = *self.scenario == Scenario::Reversed;
-        let order = if is_reversed { DeliveryOrder::NewestFirst } else { DeliveryOrder::OldestFirst };
-        let copy = service.run_during(self.send_next(order)).await?;
-        let kill_after = match self.scenario {
-            Scenario::Restart => Some(HANDLER_WAIT),
-            Scenario::KillInHandler => Some(KILL_DELAY),
-            _ => None,
-        };
-        match kill_after {
+        let copy = service.run_during(self.send_next(self.scenario.delivery_order())).await?;
+        match self.scenario.kill_timeout() {
             Some(limit) if self.kills < MAX_KILLS => {
                 let has_attempted = service.run_during(self.wait_for_attempt(&copy, limit)).await?;
-                // A repeated delivery would rebuild the memory that a restart loses.
-                let keeps = has_attempted && *self.scenario == Scenario::Restart;
-                self.restart(service, if keeps { Acknowledgements::Keep } else { Acknowledgements::Discard }).await?;
+                self.restart(service, self.scenario.acknowledgements(has_attempted)).await?;
             }
             Some(_) => self.omissions.extend([Omission::KillLimit]),
             None => {}

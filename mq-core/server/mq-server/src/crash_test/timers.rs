@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mq_broker::DelayLevels;
 use mq_client::ReceivedMessage;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::properties::name;
@@ -13,8 +14,6 @@ use super::message::{TestMessage, is_user_topic};
 const MAX_SHORT_DELAY: Duration = Duration::from_secs(10);
 /// The broker delivers a timer within this time after the start of its slot, which lasts a second.
 const ARRIVAL_MARGIN: Duration = Duration::from_secs(2);
-/// No delay level of [`mq_embedded::FAST`] lasts longer.
-const MAX_LEVEL_DELAY: Duration = Duration::from_secs(7);
 /// A timer's handler may set the next timer without end, as a monthly bill does.
 const MAX_GENERATIONS: usize = 5;
 
@@ -34,7 +33,7 @@ pub(super) enum TimerAction {
 
 impl Timer {
     /// Returns `None` for a timer of the broker's own, such as a retry.
-    fn from_record(record: &ReceivedMessage) -> Option<Self> {
+    fn from_record(record: &ReceivedMessage, levels: &DelayLevels) -> Option<Self> {
         let message = TestMessage {
             topic: record.property(name::REAL_TOPIC).filter(|topic| is_user_topic(topic))?.into(),
             queue_id: record.property(name::REAL_QUEUE_ID)?.parse().ok()?,
@@ -47,7 +46,7 @@ impl Timer {
         let stored_at = record.store_timestamp;
         let slot = match record.property(name::TIMER_OUT_MS) {
             Some(slot) => slot.parse().ok()?,
-            None => stored_at.plus(MAX_LEVEL_DELAY),
+            None => stored_at.plus(levels.longest()),
         };
         Some(Self { message, log_offset: record.log_offset, stored_at, slot })
     }
@@ -61,11 +60,11 @@ impl Timer {
 }
 
 /// Returns the timers that were not recalled.
-pub(super) fn timers_in(records: &[ReceivedMessage]) -> Vec<Timer> {
+pub(super) fn timers_in(records: &[ReceivedMessage], levels: &DelayLevels) -> Vec<Timer> {
     let recalls = records.iter().filter(|record| record.property(name::TIMER_DELETE_KEY).is_some());
     let recalled: Vec<_> = recalls.map(|recall| &recall.message_id).collect();
     let waiting = records.iter().filter(|record| !recalled.contains(&&record.message_id));
-    waiting.filter_map(Timer::from_record).collect()
+    waiting.filter_map(|record| Timer::from_record(record, levels)).collect()
 }
 
 /// Orders timers as they would arrive if the test waited for each of them.
