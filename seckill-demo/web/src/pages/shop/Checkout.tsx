@@ -53,6 +53,7 @@ function Basket({ user, product: { id, price_minor, currency } }: { user: string
   });
   if (placing.result) return <Redirect to={`/shop/orders/${placing.result.id}`} />;
   const choices = coupons.map((one) => ({ value: one.id, label: `− ${money(one.amount_minor, currency)}` }));
+  // This total is a preview. The order service sets the amount, in `payable_discount`.
   const rest = quantity * price_minor - (coupon?.amount_minor ?? 0);
   const total = rest <= 0 ? 0 : Math.max(rest, Math.min(minimum, quantity * price_minor));
   return (
