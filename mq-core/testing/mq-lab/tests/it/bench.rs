@@ -37,7 +37,17 @@ fn commit_order_is_measured() {
 #[ignore = "needs PostgreSQL, and is slow"]
 fn outbox_is_measured_beside_a_polled_one() {
     let table = run_bench("txn --only outbox --runs 1 --seconds 2 --warmup 0 --workers 4");
-    assert_eq!(table.matches(" beside a polled outbox").count(), 4, "{table}");
+    assert_eq!(table.matches(" beside a polled outbox").count(), 5, "{table}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL, and is slow"]
+fn database_cpu_is_measured_with_small_and_large_bodies() {
+    let table = run_bench("txn --only throughput --runs 1 --seconds 1 --warmup 0 --workers 4");
+    let rows = table.lines().filter(|row| row.contains("database CPU"));
+    let cells = rows.flat_map(|row| row.split('|').skip(2).take(2));
+    let micros: Vec<f64> = cells.map(|cell| cell.trim().parse().expect(&table)).collect();
+    assert!(micros.len() == 6 && micros.iter().all(|micros| *micros > 0.0), "{table}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use clap::ValueEnum;
 
 /// The accounts of [`Workload::ManyAccounts`].
 pub(super) const ACCOUNTS: u64 = 10_000;
+pub(super) const LARGE_BODY_BYTES: usize = 4096;
 
 /// Cases run in the order of these fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +32,8 @@ pub(super) enum Workload {
     SlowStatements,
     /// As many transactions as the workers get done.
     FullLoad,
+    /// Full load, in which [`LARGE_BODY_BYTES`] of random text follow the order's id in each body.
+    LargeBodies,
     /// Full load, in which each transaction raises the version of a random account under its row lock. It needs PostgreSQL.
     ManyAccounts,
     /// Full load, in which all transactions raise the version of one account. It needs PostgreSQL.

@@ -38,8 +38,8 @@ pub(crate) trait OrderDatabase: Database {
     fn commit_own(tx: Self::OwnTransaction) -> SqlFuture<'static>;
     fn run_statement<'c>(tx: &'c mut Self::Connection, sql: &'static str) -> SqlFuture<'c>;
     fn insert_order(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
-    fn insert_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
-    fn insert_checkback_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_>;
+    fn insert_outbox_row(tx: &mut Self::Connection, order: u64, body: String) -> SqlFuture<'_>;
+    fn insert_checkback_outbox_row(tx: &mut Self::Connection, body: String) -> SqlFuture<'_>;
     /// Inserts a consumer's row for each order, with one statement.
     fn insert_effects(tx: &mut Self::Connection, orders: Vec<i64>) -> SqlFuture<'_>;
     /// Raises the version of an account, which it creates if necessary. It needs PostgreSQL.
@@ -87,17 +87,17 @@ macro_rules! order_database {
                 })
             }
 
-            fn insert_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_> {
+            fn insert_outbox_row(tx: &mut Self::Connection, order: u64, body: String) -> SqlFuture<'_> {
                 Box::pin(async move {
                     let insert = sqlx::query(concat!("INSERT INTO outbox (id, body) VALUES ", $values));
-                    insert.bind(order as i64).bind(order.to_string()).execute(tx).await.map(drop)
+                    insert.bind(order as i64).bind(body).execute(tx).await.map(drop)
                 })
             }
 
-            fn insert_checkback_outbox_row(tx: &mut Self::Connection, order: u64) -> SqlFuture<'_> {
+            fn insert_checkback_outbox_row(tx: &mut Self::Connection, body: String) -> SqlFuture<'_> {
                 Box::pin(async move {
                     let insert = sqlx::query(concat!("INSERT INTO checkback_outbox (topic, body) VALUES ", $values));
-                    insert.bind(TOPIC).bind(order.to_string().into_bytes()).execute(tx).await.map(drop)
+                    insert.bind(TOPIC).bind(body.into_bytes()).execute(tx).await.map(drop)
                 })
             }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use mq_bench::usage;
 use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, Producer, PushConsumer, ReceivedMessage};
 use mq_testkit::cluster::TestNameServer;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
@@ -57,6 +58,22 @@ impl DeployedDatabase {
 
     pub(crate) fn process_id(&self) -> Result<u32> {
         self.server.as_ref().and_then(DatabaseServer::process_id).context("the database has no server")
+    }
+
+    /// Returns the CPU time of the server's processes, or `None` for SQLite, which runs inside the service.
+    pub(crate) fn cpu(&self) -> Result<Option<Duration>> {
+        self.server.as_ref().and_then(DatabaseServer::process_id).map(usage::cpu_with_children).transpose()
+    }
+
+    /// Does PostgreSQL's deferred work now, because it would otherwise slow down a later run. Other engines are left alone.
+    pub(crate) async fn vacuum(&self) -> Result<()> {
+        if self.engine == DatabaseEngine::Postgres {
+            let mut connection = PgConnection::connect(&self.url).await?;
+            for statement in ["VACUUM", "CHECKPOINT"] {
+                sqlx::raw_sql(statement).execute(&mut connection).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Creates an empty database beside this one, and returns its URL.
@@ -118,6 +135,11 @@ impl DeployedBroker {
     }
 }
 
+/// Returns the order's id, which is the first word of a body.
+fn order_in(body: &[u8]) -> Option<u64> {
+    std::str::from_utf8(body).ok()?.split(' ').next()?.parse().ok()
+}
+
 /// Consumes all messages, and records when each order arrived.
 pub(crate) struct ArrivalRecorder {
     arrivals: Arc<Mutex<HashMap<u64, u64>>>,
@@ -142,7 +164,7 @@ impl ArrivalRecorder {
             .options(|options| options.batch = 32)
             .concurrent(move |batch: Vec<ReceivedMessage>| {
                 let now = unix_micros();
-                let orders = batch.iter().filter_map(|message| std::str::from_utf8(&message.body).ok()?.parse().ok());
+                let orders = batch.iter().filter_map(|message| order_in(&message.body));
                 let mut seen = seen.lock();
                 for order in orders {
                     seen.entry(order).or_insert(now);

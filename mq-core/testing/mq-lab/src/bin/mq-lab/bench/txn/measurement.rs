@@ -39,6 +39,8 @@ pub(super) struct TxnRunStats {
     /// Microseconds of CPU for each transaction.
     pub(super) service_us: f64,
     pub(super) broker_us: f64,
+    /// It covers the whole run and a vacuum, so that a relay's backlog and dead rows count. No marker expires in a run.
+    pub(super) database_us: f64,
 }
 
 impl fmt::Display for TxnRunStats {
@@ -46,7 +48,8 @@ impl fmt::Display for TxnRunStats {
         write!(f, "{:.0}/s, {:.0}/s delivered, ", self.rate, self.delivered_rate)?;
         write!(f, "transaction {:.2} ms, ", self.transaction_p50_ms)?;
         write!(f, "delivery {:.2} ms (p99 {:.1}), ", self.delivery_p50_ms, self.delivery_p99_ms)?;
-        write!(f, "service {:.0} µs, broker {:.0} µs", self.service_us, self.broker_us)
+        write!(f, "service {:.0} µs, broker {:.0} µs, ", self.service_us, self.broker_us)?;
+        write!(f, "database {:.0} µs", self.database_us)
     }
 }
 
@@ -94,7 +97,9 @@ impl TxnBenchDeployment {
         let broker = self.apache.as_ref().filter(|_| case.mode == PublishMode::Java).unwrap_or(&self.checkback);
         let command = self.service_command(case, broker, options)?;
         let relay = if case.mode == PublishMode::RelayProgram { Some(self.start_relay()?) } else { None };
+        let database_cpu_before = self.database.cpu()?;
         let ServiceRun { begin, end, mut orders } = run_service(command, broker).await?;
+        let all_orders = orders.len() as f64;
         let window = begin.unix_micros..end.unix_micros;
         let seconds = (window.end - window.start) as f64 / 1e6;
         orders.retain(|order| window.contains(&order.commit_unix_micros));
@@ -106,6 +111,8 @@ impl TxnBenchDeployment {
         if let Some(mut relay) = relay {
             relay.stop()?;
         }
+        Box::pin(self.database.vacuum()).await?;
+        let database_cpu = self.database.cpu()?.zip(database_cpu_before).map(|(after, before)| after - before);
         let delivered = arrivals.values().filter(|arrival| window.contains(*arrival)).count().min(orders.len());
         let deliveries_ms: Vec<_> =
             orders.iter().filter_map(|order| Some(order.delivery_ms(*arrivals.get(&order.id)?))).collect();
@@ -120,6 +127,7 @@ impl TxnBenchDeployment {
             delivery_p99_ms: percentile(deliveries_ms, 99.0),
             service_us: (end.service_cpu - begin.service_cpu).as_secs_f64() * 1e6 / count,
             broker_us: (end.broker_cpu - begin.broker_cpu).as_secs_f64() * 1e6 / count,
+            database_us: database_cpu.map_or(f64::NAN, |cpu| cpu.as_secs_f64() * 1e6 / all_orders),
         })
     }
 
@@ -132,10 +140,13 @@ impl TxnBenchDeployment {
     }
 
     fn service_command(&self, case: TxnCase, broker: &DeployedBroker, options: &TxnBenchOptions) -> Result<Command> {
-        let (rate, warmup) = match case.workload {
+        let (rate, rust_warmup) = match case.workload {
             Workload::FixedRate | Workload::SlowStatements => (options.rate, options.warmup),
-            Workload::FullLoad | Workload::ManyAccounts | Workload::HotAccount => (0, options.full_load_warmup()),
+            Workload::FullLoad | Workload::LargeBodies | Workload::ManyAccounts | Workload::HotAccount => {
+                (0, options.full_load_warmup())
+            }
         };
+        let warmup = if case.mode == PublishMode::Java { options.java_warmup } else { rust_warmup };
         let arguments = [
             ("mode", argument_value(&case.mode)),
             ("workload", argument_value(&case.workload)),

@@ -32,11 +32,14 @@ pub(crate) struct TxnBenchOptions {
     #[arg(long, default_value_t = 3)]
     runs: usize,
     /// Seconds that each run is measured.
-    #[arg(long, default_value_t = 5.0)]
+    #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// Seconds of load before each run, in which a JVM compiles.
-    #[arg(long, default_value_t = 5.0)]
+    /// Seconds of load before each run of the Rust service.
+    #[arg(long, default_value_t = 1.5)]
     warmup: f64,
+    /// Seconds of load before each run of the Java service, in which its JVM compiles.
+    #[arg(long, default_value_t = 30.0)]
+    java_warmup: f64,
     /// The number of concurrent transactions.
     #[arg(long, default_value_t = 64)]
     workers: usize,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use futures_util::future::try_join_all;
+use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use sqlx::{MySqlPool, PgPool, SqlitePool};
@@ -17,7 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until};
 use txn_sdk::{Database, Message, Transaction, TxnProducer};
 
 use super::TOPIC;
-use super::case::{ACCOUNTS, PublishMode, Workload};
+use super::case::{ACCOUNTS, LARGE_BODY_BYTES, PublishMode, Workload};
 use super::database::{OrderDatabase, RELAY_ROWS};
 use super::deployment::TIMEOUT;
 use super::pacer::{CommittedOrder, OrderPacer, unix_micros};
@@ -63,7 +64,7 @@ pub(crate) async fn run(options: &TxnServiceBenchOptions) -> Result<()> {
     out.flush().context("nobody listens")
 }
 
-/// Runs the workload, and returns the measured orders.
+/// Runs the workload, and returns all its orders, including those of the warm-up.
 async fn run_on<D: OrderDatabase>(options: &TxnServiceBenchOptions) -> Result<Vec<CommittedOrder>> {
     let service = OrderService::<D>::start(options).await?;
     let began = Instant::now();
@@ -94,6 +95,8 @@ struct OrderService<D: OrderDatabase> {
     publisher: Publisher<D>,
     workload: Workload,
     workers: u32,
+    /// Follows the order's id in each body. It is random, so that the database cannot compress it.
+    padding: String,
 }
 
 /// A [`PublishMode`] with what it needs.
@@ -130,7 +133,9 @@ impl<D: OrderDatabase> OrderService<D> {
             }
             PublishMode::Java => bail!("the Java service is a program of its own"),
         };
-        Ok(Arc::new(Self { database, publisher, workload, workers }))
+        let padding_bytes = if workload == Workload::LargeBodies { LARGE_BODY_BYTES } else { 0 };
+        let padding = Alphanumeric.sample_string(&mut rand::rng(), padding_bytes);
+        Ok(Arc::new(Self { database, publisher, workload, workers, padding }))
     }
 
     /// Each worker is a task, as the requests of a web service are.
@@ -152,38 +157,39 @@ impl<D: OrderDatabase> OrderService<D> {
 
     /// Runs the transaction of an order, and returns when its commit was called.
     async fn place(&self, order: u64) -> Result<u64> {
+        let body = format!("{order} {}", self.padding);
         match &self.publisher {
             Publisher::NoMessage => commit_own::<D>(self.begin_own_order(order).await?).await,
             Publisher::BeginWith(txn) | Publisher::SdkOutbox(txn) => {
-                let mut tx = txn.begin_with(message(order)).await?;
+                let mut tx = txn.begin_with(Message::new(TOPIC, body)).await?;
                 self.run_statements(&mut tx, order).await?;
                 commit(tx).await
             }
             Publisher::BeginThenPublish(txn) => {
                 let mut tx = txn.begin().await?;
                 self.run_statements(&mut tx, order).await?;
-                tx.publish(message(order))?;
+                tx.publish(Message::new(TOPIC, body))?;
                 commit(tx).await
             }
             Publisher::InCommitOrder(txn) => {
                 let mut tx = txn.begin().await?;
                 self.run_statements(&mut tx, order).await?;
-                tx.publish(message(order).in_commit_order(format!("account-{}", self.account(order))))?;
+                tx.publish(Message::new(TOPIC, body).in_commit_order(format!("account-{}", self.account(order))))?;
                 commit(tx).await
             }
             Publisher::CallerTransaction(txn) => {
                 let mut tx = self.begin_own_order(order).await?;
-                D::publish_in(txn, &mut tx, message(order)).await?;
+                D::publish_in(txn, &mut tx, Message::new(TOPIC, body)).await?;
                 commit_own::<D>(tx).await
             }
             Publisher::RelayProgram => {
                 let mut tx = self.begin_own_order(order).await?;
-                D::insert_checkback_outbox_row(&mut tx, order).await?;
+                D::insert_checkback_outbox_row(&mut tx, body).await?;
                 commit_own::<D>(tx).await
             }
             Publisher::Outbox { wakeup, .. } => {
                 let mut tx = self.begin_own_order(order).await?;
-                D::insert_outbox_row(&mut tx, order).await?;
+                D::insert_outbox_row(&mut tx, order, body).await?;
                 let called_at = commit_own::<D>(tx).await?;
                 if let Some(wakeup) = wakeup {
                     wakeup.notify_one();
@@ -202,7 +208,7 @@ impl<D: OrderDatabase> OrderService<D> {
 
     async fn run_statements(&self, tx: &mut D::Connection, order: u64) -> sqlx::Result<()> {
         match self.workload {
-            Workload::FixedRate | Workload::FullLoad => D::insert_order(tx, order).await,
+            Workload::FixedRate | Workload::FullLoad | Workload::LargeBodies => D::insert_order(tx, order).await,
             Workload::SlowStatements => {
                 D::insert_order(tx, order).await?;
                 D::run_statement(tx, "SELECT pg_sleep(0.005)").await
@@ -247,10 +253,6 @@ impl<D: OrderDatabase> OrderService<D> {
         }
         Ok(())
     }
-}
-
-fn message(order: u64) -> Message {
-    Message::new(TOPIC, order.to_string())
 }
 
 /// Commits, and returns when it was called.

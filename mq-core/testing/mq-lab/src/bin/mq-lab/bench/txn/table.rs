@@ -10,13 +10,13 @@ use super::case::PublishMode::{
     self, BeginThenPublish, BeginWith, CallerTransaction, InCommitOrder, Java, NoMessage, PolledOutbox, RelayProgram,
     SdkOutbox, WokenOutbox,
 };
-use super::case::Workload::{self, FixedRate, FullLoad, HotAccount, ManyAccounts, SlowStatements};
-use super::case::{ACCOUNTS, TxnCase};
+use super::case::Workload::{self, FixedRate, FullLoad, HotAccount, LargeBodies, ManyAccounts, SlowStatements};
+use super::case::{ACCOUNTS, LARGE_BODY_BYTES, TxnCase};
 use super::measurement::{RunsByCase, TxnRunStats};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum TxnTable {
-    /// Transactions a second on PostgreSQL beside a polled outbox.
+    /// Transactions a second and PostgreSQL's CPU time, beside a polled outbox.
     Throughput,
     /// The SDK's ways to publish, beside no message and beside outbox tables.
     HalfMessages,
@@ -51,13 +51,19 @@ const DELIVERY_P50: Metric = Metric("commit to consumer, p50 ms", |run| run.deli
 const DELIVERY_P99: Metric = Metric("commit to consumer, p99 ms", |run| run.delivery_p99_ms);
 const SERVICE_CPU: Metric = Metric("service CPU, µs", |run| run.service_us);
 const BROKER_CPU: Metric = Metric("broker CPU, µs", |run| run.broker_us);
+const DATABASE_CPU: Metric = Metric("database CPU, µs", |run| run.database_us);
 
 fn throughput() -> Vec<ComparisonRow> {
-    Vec::from([(FullLoad, BeginWith), (ManyAccounts, InCommitOrder)].map(|(workload, mode)| ComparisonRow {
-        case: TxnCase { database: Postgres, workload, mode },
-        metric: THROUGHPUT,
-        reference: PolledOutbox,
-    }))
+    let mut rows = Vec::new();
+    for (workload, mode) in [(FullLoad, BeginWith), (LargeBodies, BeginWith), (ManyAccounts, InCommitOrder)] {
+        let case = TxnCase { database: Postgres, workload, mode };
+        rows.extend([THROUGHPUT, DELIVERED_THROUGHPUT, DATABASE_CPU].map(|metric| ComparisonRow {
+            case,
+            metric,
+            reference: PolledOutbox,
+        }));
+    }
+    rows
 }
 
 fn half_messages() -> Vec<ComparisonRow> {
@@ -92,6 +98,7 @@ fn outbox() -> Vec<ComparisonRow> {
     let rows = [
         (FullLoad, SdkOutbox, DELIVERED_THROUGHPUT),
         (FullLoad, SdkOutbox, THROUGHPUT),
+        (FullLoad, SdkOutbox, DATABASE_CPU),
         (FixedRate, SdkOutbox, DELIVERY_P50),
         (FixedRate, RelayProgram, DELIVERY_P50),
     ];
@@ -148,6 +155,7 @@ impl ComparisonRow {
             FixedRate => format!("{}/s", options.rate),
             SlowStatements => format!("{}/s, statements of 5 ms", options.rate),
             FullLoad => format!("{} at once", options.workers),
+            LargeBodies => format!("{} at once, bodies of {LARGE_BODY_BYTES} bytes", options.workers),
             ManyAccounts => format!("{} at once on {ACCOUNTS} keys", options.workers),
             HotAccount => format!("{} at once on one key", options.workers),
         };
