@@ -3,7 +3,7 @@
 -- No request has a further statement behind a write. If Galera aborts a transaction between two statements of one request, it
 -- reports no error, and the remaining ones commit by themselves.
 -- InnoDB locks each row that a write scans, so writes name their index. Text is read as bytes, so that no character set applies.
--- With innodb_snapshot_isolation, MariaDB rejects a lock on a row that has changed since the snapshot. An order key needs the
+-- With innodb_snapshot_isolation, MariaDB rejects a lock on a row that has changed since the snapshot. Commit order needs the
 -- latest row, so its statements turn that off. MySQL, and MariaDB before 10.11.8, skip that comment.
 
 -- name: begin_user
@@ -202,6 +202,7 @@ SELECT CAST(EXISTS (SELECT 1 FROM $schema.checkback_direct_topic WHERE producer_
         WHERE group_id = $group_id AND topic = $topic AND length(last_tx_id) > 0) AS SIGNED) AS published
 
 -- name: insert_direct_topic
+/*M!101108 SET STATEMENT innodb_snapshot_isolation = OFF FOR */
 INSERT INTO $schema.checkback_direct_topic (producer_group, topic) VALUES ($group, $topic) ON DUPLICATE KEY UPDATE topic = topic
 
 -- name: delete_direct_topic
