@@ -2,14 +2,14 @@
 //! stock and their coupons back, and publishes the events. A repeated timer has no effect.
 
 use sea_orm::sea_query::Expr;
-use sea_orm::{ColumnTrait, QueryFilter, QuerySelect};
+use sea_orm::{ColumnTrait, QueryFilter};
 use shop_platform::events::{self, OrderTask, ReservationOutcome};
 use shop_platform::gateway;
 
 use super::context::OrderContext;
 use super::error::OrderError;
 use super::reader::{self, Order};
-use super::tables::{OrderState, order};
+use super::tables::{OrderState, PaymentState, order};
 use super::workflow::{self, OrderTransition};
 use super::{coupons, messages, payment_rows, payments, sales, settlement, stock};
 
@@ -71,7 +71,7 @@ async fn close(
     let mut tx = context.txn.begin().await?;
     let locked = reader::lock_all(&tx, ids(&orders)).await?;
     orders.retain(|order| locked.iter().any(|row| row.id == order.row.id && row.state == OrderState::Created));
-    let mut chargeable = payment_rows::chargeable(ids(&orders)).lock_exclusive().all(&tx).await?;
+    let mut chargeable = payment_rows::lock_in_states(&tx, ids(&orders), &PaymentState::CHARGEABLE).await?;
     // An order gets one new timer, however many payments it has.
     chargeable.dedup_by(|left, right| left.order_id == right.order_id);
     for open in chargeable {

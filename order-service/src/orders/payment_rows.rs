@@ -20,12 +20,24 @@ pub(super) fn in_state(order_ids: Vec<String>, state: PaymentState) -> Select<En
     Entity::find().filter(Column::OrderId.is_in(order_ids)).filter(Column::State.eq(state))
 }
 
-/// Selects the payments of these orders that the gateway can still charge, sorted by their order.
+/// Selects the payments of these orders that the gateway can still charge.
 pub(super) fn chargeable(order_ids: Vec<String>) -> Select<Entity> {
-    Entity::find()
-        .filter(Column::OrderId.is_in(order_ids))
-        .filter(Column::State.is_in(PaymentState::CHARGEABLE))
-        .order_by_asc(Column::OrderId)
+    Entity::find().filter(Column::OrderId.is_in(order_ids)).filter(Column::State.is_in(PaymentState::CHARGEABLE))
+}
+
+/// Locks all payments of these orders, and returns those in one of these states, sorted by their order.
+///
+/// The statement must not name the states. InnoDB locks what it scans, so through the index of states it would lock the payments of
+/// other orders, and deadlock with their settlements.
+pub(super) async fn lock_in_states(
+    tx: &impl ConnectionTrait,
+    order_ids: Vec<String>,
+    states: &[PaymentState],
+) -> Result<Vec<Model>, DbErr> {
+    let of_orders = Entity::find().filter(Column::OrderId.is_in(order_ids)).order_by_asc(Column::OrderId);
+    let mut payments = of_orders.lock_exclusive().all(tx).await?;
+    payments.retain(|payment| states.contains(&payment.state));
+    Ok(payments)
 }
 
 pub(super) fn by_gateway_ids(ids: &[String]) -> Select<Entity> {
@@ -69,13 +81,13 @@ pub(super) async fn mark_refund_due(
     from: PaymentState,
     now_ms: i64,
 ) -> Result<bool, DbErr> {
+    let payments = lock_in_states(tx, vec![order_id.to_owned()], &[from]).await?;
     let moved = Entity::update_many()
         .col_expr(Column::State, Expr::value(PaymentState::RefundDue))
         .col_expr(Column::RefundAttempts, sea_query::ExprTrait::add(Expr::col(Column::RefundAttempts), 1))
         .col_expr(Column::Failure, Expr::value(None::<String>))
         .col_expr(Column::UpdatedMs, Expr::value(now_ms))
-        .filter(Column::OrderId.eq(order_id))
-        .filter(Column::State.eq(from))
+        .filter(Column::Id.is_in(payments.into_iter().map(|payment| payment.id)))
         .exec(tx)
         .await?;
     Ok(moved.rows_affected > 0)
@@ -100,9 +112,9 @@ pub(super) async fn mark_refund_failed(
 
 /// Notes that the due refunds of these orders have a new timer.
 pub(super) async fn touch_due(tx: &impl ConnectionTrait, order_ids: Vec<String>, now_ms: i64) -> Result<(), DbErr> {
+    let due = lock_in_states(tx, order_ids, &[PaymentState::RefundDue]).await?;
     let update = Entity::update_many().col_expr(Column::UpdatedMs, Expr::value(now_ms));
-    let due = update.filter(Column::OrderId.is_in(order_ids)).filter(Column::State.eq(PaymentState::RefundDue));
-    due.exec(tx).await.map(drop)
+    update.filter(Column::Id.is_in(due.into_iter().map(|payment| payment.id))).exec(tx).await.map(drop)
 }
 
 /// Returns payments whose refund is due since this time or longer, oldest first.

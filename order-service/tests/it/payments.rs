@@ -1,11 +1,13 @@
 //! Payments from the request to the red packet, with a real broker in this process.
 
+use std::sync::Arc;
+
 use mq_admin::Admin;
 use mq_client::ClientOptions;
 use mq_test_support::{eventually, matching};
 use order_service::orders::reader::Order;
 use order_service::orders::tables::{OrderState, PaymentState, payment};
-use sea_orm::{ConnectionTrait, EntityTrait};
+use sea_orm::{ConnectionTrait, EntityTrait, QuerySelect};
 use serde_json::{Value, json};
 use shop_platform::clock::Clock;
 use shop_platform::database;
@@ -20,7 +22,7 @@ use crate::shop::{
     DAY, ShopServices, TestPayment, TestShop, WEBHOOK_SECRET, cluster, event, gateway_options, no_webhooks, sign,
     status_and_name,
 };
-use crate::support::{DatabaseEngine, collect};
+use crate::support::{DatabaseEngine, collect, on_each_database};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn webhook_takes_effect_once_when_authentic() {
@@ -211,6 +213,63 @@ async fn cancelling_an_order_cancels_its_payment() {
     shop.decide_on_page(&payment, true).await;
     assert_eq!(shop.at_gateway(&payment.gateway_id).await.status, IntentStatus::Canceled);
     assert_eq!(shop.payments("ann", &payment.order_id).await[0].state, PaymentState::Cancelled);
+}
+
+on_each_database!(cancellation_does_not_wait_for_the_payment_of_another_order:
+    #[ignore = "needs MariaDB"] mariadb(MariaDb),
+    #[ignore = "needs MySQL"] mysql(MySql)
+);
+
+/// Such a wait can end in a deadlock with the other order's settlement.
+async fn cancellation_does_not_wait_for_the_payment_of_another_order(engine: DatabaseEngine) {
+    let shop = TestShop::on(engine).await;
+    // Fewer payments are open than one order has, so the index of states looks best to the optimizer.
+    let mut orders = Vec::new();
+    for number in 0..8 {
+        let user = format!("u{number}");
+        let id = shop.place(&user, "k").await.row.id;
+        for _ in 0..8 {
+            assert_eq!(shop.pay_by("pm_unknown", &user, &id).await.status(), 422);
+        }
+        orders.push(id);
+    }
+    let other = shop.order_to_approve("bob").await;
+    let other_payment = shop.payments("bob", &other.order_id).await.remove(0);
+    let settlement = database::begin(&shop.orders_db).await.unwrap();
+    payment::Entity::find_by_id(other_payment.id).lock_exclusive().one(&settlement).await.unwrap();
+
+    assert_eq!(shop.act("u0", &format!("orders/{}/cancel", orders[0])).await.0, 200, "{engine:?}");
+}
+
+on_each_database!(concurrent_payments_and_cancellations_all_get_a_decision:
+    #[ignore = "needs MariaDB"] mariadb(MariaDb),
+    #[ignore = "needs MySQL"] mysql(MySql),
+    #[ignore = "needs PostgreSQL"] postgres(Postgres)
+);
+
+async fn concurrent_payments_and_cancellations_all_get_a_decision(engine: DatabaseEngine) {
+    let shop = Arc::new(TestShop::on(engine).await);
+    shop.plan_faults(GatewayFaultPlan::default()).await;
+    let mut buyers = JoinSet::new();
+    for number in 0..12 {
+        let shop = shop.clone();
+        buyers.spawn(async move {
+            let user = format!("u{number}");
+            let mut responses = Vec::new();
+            for key in 0..4 {
+                let id = shop.place(&user, &key.to_string()).await.row.id;
+                let method = if (number + key) % 2 == 0 { CARD } else { DECLINED_CARD };
+                let cancel = format!("orders/{id}/cancel");
+                let paid = shop.pay_by(method, &user, &id).await;
+                let cancelled = shop.act(&user, &cancel).await;
+                responses.extend([status_and_name(paid).await, cancelled]);
+            }
+            responses
+        });
+    }
+    let mut failures = buyers.join_all().await.concat();
+    failures.retain(|(status, _)| *status >= 500);
+    assert_eq!(failures, [], "{engine:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
