@@ -29,21 +29,21 @@ fn run_bench(line: &str) -> String {
 #[test]
 #[ignore = "needs PostgreSQL, and is slow"]
 fn commit_order_is_measured() {
-    let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --warmup 0 --workers 4");
+    let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --workers 4");
     assert_eq!(table.matches(" beside ").count(), 3, "{table}");
 }
 
 #[test]
 #[ignore = "needs PostgreSQL, and is slow"]
 fn outbox_is_measured_beside_a_polled_one() {
-    let table = run_bench("txn --only outbox --runs 1 --seconds 2 --warmup 0 --workers 4");
+    let table = run_bench("txn --only outbox --runs 1 --seconds 2 --workers 4");
     assert_eq!(table.matches(" beside a polled outbox").count(), 5, "{table}");
 }
 
 #[test]
 #[ignore = "needs PostgreSQL, and is slow"]
 fn database_cpu_is_measured_with_small_and_large_bodies() {
-    let table = run_bench("txn --only throughput --runs 1 --seconds 1 --warmup 0 --workers 4");
+    let table = run_bench("txn --only throughput --runs 1 --seconds 1 --workers 4");
     let rows = table.lines().filter(|row| row.contains("database CPU"));
     let cells = rows.flat_map(|row| row.split('|').skip(2).take(2));
     let micros: Vec<f64> = cells.map(|cell| cell.trim().parse().expect(&table)).collect();

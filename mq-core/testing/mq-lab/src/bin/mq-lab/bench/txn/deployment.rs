@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use mq_bench::usage;
 use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, Producer, PushConsumer, ReceivedMessage};
 use mq_testkit::cluster::TestNameServer;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
@@ -58,11 +57,6 @@ impl DeployedDatabase {
 
     pub(crate) fn process_id(&self) -> Result<u32> {
         self.server.as_ref().and_then(DatabaseServer::process_id).context("the database has no server")
-    }
-
-    /// Returns the CPU time of the server's processes, or `None` for SQLite, which runs inside the service.
-    pub(crate) fn cpu(&self) -> Result<Option<Duration>> {
-        self.server.as_ref().and_then(DatabaseServer::process_id).map(usage::cpu_with_children).transpose()
     }
 
     /// Does PostgreSQL's deferred work now, because it would otherwise slow down a later run. Other engines are left alone.

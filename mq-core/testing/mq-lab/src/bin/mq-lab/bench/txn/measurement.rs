@@ -97,7 +97,10 @@ impl TxnBenchDeployment {
         let broker = self.apache.as_ref().filter(|_| case.mode == PublishMode::Java).unwrap_or(&self.checkback);
         let command = self.service_command(case, broker, options)?;
         let relay = if case.mode == PublishMode::RelayProgram { Some(self.start_relay()?) } else { None };
-        let database_cpu_before = self.database.cpu()?;
+        // SQLite has no process of its own.
+        let database_pid = self.database.process_id().ok();
+        let database_cpu = || database_pid.map(usage::cpu_with_children).transpose();
+        let database_cpu_before = database_cpu()?;
         let ServiceRun { begin, end, mut orders } = run_service(command, broker).await?;
         let all_orders = orders.len() as f64;
         let window = begin.unix_micros..end.unix_micros;
@@ -112,7 +115,7 @@ impl TxnBenchDeployment {
             relay.stop()?;
         }
         Box::pin(self.database.vacuum()).await?;
-        let database_cpu = self.database.cpu()?.zip(database_cpu_before).map(|(after, before)| after - before);
+        let database_cpu = database_cpu()?.zip(database_cpu_before).map(|(after, before)| after - before);
         let delivered = arrivals.values().filter(|arrival| window.contains(*arrival)).count().min(orders.len());
         let deliveries_ms: Vec<_> =
             orders.iter().filter_map(|order| Some(order.delivery_ms(*arrivals.get(&order.id)?))).collect();
@@ -140,13 +143,11 @@ impl TxnBenchDeployment {
     }
 
     fn service_command(&self, case: TxnCase, broker: &DeployedBroker, options: &TxnBenchOptions) -> Result<Command> {
-        let (rate, rust_warmup) = match case.workload {
-            Workload::FixedRate | Workload::SlowStatements => (options.rate, options.warmup),
-            Workload::FullLoad | Workload::LargeBodies | Workload::ManyAccounts | Workload::HotAccount => {
-                (0, options.full_load_warmup())
-            }
+        let rate = match case.workload {
+            Workload::FixedRate | Workload::SlowStatements => options.rate,
+            Workload::FullLoad | Workload::LargeBodies | Workload::ManyAccounts | Workload::HotAccount => 0,
         };
-        let warmup = if case.mode == PublishMode::Java { options.java_warmup } else { rust_warmup };
+        let warmup = if case.mode == PublishMode::Java { options.java_warmup } else { options.warmup };
         let arguments = [
             ("mode", argument_value(&case.mode)),
             ("workload", argument_value(&case.workload)),

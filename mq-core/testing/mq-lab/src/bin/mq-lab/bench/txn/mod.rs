@@ -20,8 +20,6 @@ use mq_bench::measurement::print_table;
 use self::table::{ComparisonRow, TxnTable};
 
 pub(super) const TOPIC: &str = "ORDER_PAID";
-/// At full load every worker opens a connection during the warm-up.
-const MIN_FULL_LOAD_WARMUP_SECONDS: f64 = 1.5;
 
 #[derive(Args)]
 pub(crate) struct TxnBenchOptions {
@@ -34,7 +32,7 @@ pub(crate) struct TxnBenchOptions {
     /// Seconds that each run is measured.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// Seconds of load before each run of the Rust service.
+    /// Seconds of load before each run of the Rust service, in which its workers open their connections.
     #[arg(long, default_value_t = 1.5)]
     warmup: f64,
     /// Seconds of load before each run of the Java service, in which its JVM compiles.
@@ -54,11 +52,6 @@ pub(crate) struct TxnBenchOptions {
 impl TxnBenchOptions {
     fn includes(&self, table: TxnTable) -> bool {
         self.only.is_none_or(|only| only == table)
-    }
-
-    /// Returns the seconds of warm-up before a run at full load.
-    fn full_load_warmup(&self) -> f64 {
-        self.warmup.max(MIN_FULL_LOAD_WARMUP_SECONDS)
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) async fn measure(options: &TxnBenchOptions) -> Result<Measurement> {
     let broker = DeployedBroker::checkback(directory.path()).await?;
     // Even if all handlers are always busy, the backlog outlasts a run by a second.
     let max_rate = CONCURRENCY as f64 / HANDLER_TIME.as_secs_f64();
-    let backlog = (max_rate * (options.full_load_warmup() + options.seconds + 1.0)) as usize;
+    let backlog = (max_rate * (options.warmup + options.seconds + 1.0)) as usize;
     for topic in TOPICS {
         Box::pin(fill_topic(&broker.name_servers, topic, backlog, (topic == KEYED_TOPIC).then_some(KEYS))).await?;
     }
@@ -47,7 +47,7 @@ pub(super) async fn measure(options: &TxnBenchOptions) -> Result<Measurement> {
             .in_order();
         let counters = consumer.counters();
         let mut rate = None;
-        let measurement = measure_rate(&counters, options.full_load_warmup(), options.seconds);
+        let measurement = measure_rate(&counters, options.warmup, options.seconds);
         Box::pin(consumer.run_until(async { rate = Some(measurement.await) })).await?;
         let rate = rate.context("the consumer ended before it was measured")??;
         eprintln!("Postgres, ordered consumer, {}: {rate:.0}/s", TOPICS[turn]);
