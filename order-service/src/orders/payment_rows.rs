@@ -82,7 +82,10 @@ pub(super) async fn mark_refund_due(
     now_ms: i64,
 ) -> Result<bool, DbErr> {
     let payments = lock_in_states(tx, vec![order_id.to_owned()], &[from]).await?;
-    let moved = Entity::update_many()
+    if payments.is_empty() {
+        return Ok(false);
+    }
+    Entity::update_many()
         .col_expr(Column::State, Expr::value(PaymentState::RefundDue))
         .col_expr(Column::RefundAttempts, sea_query::ExprTrait::add(Expr::col(Column::RefundAttempts), 1))
         .col_expr(Column::Failure, Expr::value(None::<String>))
@@ -90,7 +93,7 @@ pub(super) async fn mark_refund_due(
         .filter(Column::Id.is_in(payments.into_iter().map(|payment| payment.id)))
         .exec(tx)
         .await?;
-    Ok(moved.rows_affected > 0)
+    Ok(true)
 }
 
 /// Records that the gateway has rejected the refund, unless the payment has changed since it was read.
@@ -113,6 +116,9 @@ pub(super) async fn mark_refund_failed(
 /// Notes that the due refunds of these orders have a new timer.
 pub(super) async fn touch_due(tx: &impl ConnectionTrait, order_ids: Vec<String>, now_ms: i64) -> Result<(), DbErr> {
     let due = lock_in_states(tx, order_ids, &[PaymentState::RefundDue]).await?;
+    if due.is_empty() {
+        return Ok(());
+    }
     let update = Entity::update_many().col_expr(Column::UpdatedMs, Expr::value(now_ms));
     update.filter(Column::Id.is_in(due.into_iter().map(|payment| payment.id))).exec(tx).await.map(drop)
 }

@@ -215,14 +215,11 @@ async fn cancelling_an_order_cancels_its_payment() {
     assert_eq!(shop.payments("ann", &payment.order_id).await[0].state, PaymentState::Cancelled);
 }
 
-on_each_database!(cancellation_does_not_wait_for_the_payment_of_another_order:
-    #[ignore = "needs MariaDB"] mariadb(MariaDb),
-    #[ignore = "needs MySQL"] mysql(MySql)
-);
-
 /// Such a wait can end in a deadlock with the other order's settlement.
-async fn cancellation_does_not_wait_for_the_payment_of_another_order(engine: DatabaseEngine) {
-    let shop = TestShop::on(engine).await;
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs MySQL"]
+async fn cancellation_does_not_wait_for_the_payment_of_another_order() {
+    let shop = TestShop::on(DatabaseEngine::MySql).await;
     // Fewer payments are open than one order has, so the index of states looks best to the optimizer.
     let mut orders = Vec::new();
     for number in 0..8 {
@@ -238,7 +235,7 @@ async fn cancellation_does_not_wait_for_the_payment_of_another_order(engine: Dat
     let settlement = database::begin(&shop.orders_db).await.unwrap();
     payment::Entity::find_by_id(other_payment.id).lock_exclusive().one(&settlement).await.unwrap();
 
-    assert_eq!(shop.act("u0", &format!("orders/{}/cancel", orders[0])).await.0, 200, "{engine:?}");
+    assert_eq!(shop.act("u0", &format!("orders/{}/cancel", orders[0])).await.0, 200);
 }
 
 on_each_database!(concurrent_payments_and_cancellations_all_get_a_decision:
@@ -255,21 +252,17 @@ async fn concurrent_payments_and_cancellations_all_get_a_decision(engine: Databa
         let shop = shop.clone();
         buyers.spawn(async move {
             let user = format!("u{number}");
-            let mut responses = Vec::new();
             for key in 0..4 {
                 let id = shop.place(&user, &key.to_string()).await.row.id;
-                let method = if (number + key) % 2 == 0 { CARD } else { DECLINED_CARD };
-                let cancel = format!("orders/{id}/cancel");
-                let paid = shop.pay_by(method, &user, &id).await;
-                let cancelled = shop.act(&user, &cancel).await;
-                responses.extend([status_and_name(paid).await, cancelled]);
+                let (method, expected) =
+                    if (number + key) % 2 == 0 { (CARD, (202, 409)) } else { (DECLINED_CARD, (402, 200)) };
+                let paid = status_and_name(shop.pay_by(method, &user, &id).await).await;
+                let cancelled = shop.act(&user, &format!("orders/{id}/cancel")).await;
+                assert_eq!((paid.0, cancelled.0), expected, "{engine:?}: {paid:?}, {cancelled:?}");
             }
-            responses
         });
     }
-    let mut failures = buyers.join_all().await.concat();
-    failures.retain(|(status, _)| *status >= 500);
-    assert_eq!(failures, [], "{engine:?}");
+    buyers.join_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

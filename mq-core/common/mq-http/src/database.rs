@@ -83,7 +83,7 @@ impl From<DbErr> for Problem {
             None => Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "database_unavailable",
-                "the database does not respond; try again",
+                "the database did not complete the request; try again",
             ),
         };
         problem.because(error)
