@@ -301,3 +301,27 @@ async fn a_producer_without_a_database_rejects_ordered_messages() {
     let txn = builder.checker(|_| ready(Verdict::Unknown)).build().await.unwrap();
     assert!(matches!(txn.begin_with(ordered("x", "k")).await, Err(TxnError::OrderNeedsDatabase)));
 }
+
+#[cfg(feature = "server-tests")]
+mod smoke {
+    use super::*;
+
+    /// The producer lists a topic in a transaction of its own. The rival commits between that transaction's read and its insert.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MariaDB"]
+    async fn first_ordered_message_commits_while_another_producer_lists_its_topic() {
+        const INSERTS: &str = "SELECT count(*) FROM information_schema.processlist
+            WHERE db = DATABASE() AND id <> CONNECTION_ID() AND info LIKE '%INSERT INTO%checkback_direct_topic%'";
+        let (broker, file) = (FakeBroker::start().await, ScratchDatabase::strict().await);
+        broker.offer("predecessors");
+        file.run("CREATE TABLE orders (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)").await;
+        let txn = producer(&broker, file.open::<sqlx::MySqlPool>().await, LONG).await;
+        let rival = file.lock("INSERT INTO checkback_direct_topic VALUES ('order-service', 'ORDER_PAID')").await;
+        let commit_rival = async {
+            eventually("the producer inserts the topic", async || equal(file.count(INSERTS).await, 1)).await;
+            rival.commit().await.unwrap();
+        };
+        let (result, ()) = tokio::join!(pay(&txn, ordered("first", "k")), commit_rival);
+        result.unwrap();
+    }
+}
