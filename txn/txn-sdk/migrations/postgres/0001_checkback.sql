@@ -105,6 +105,8 @@ CREATE OR REPLACE FUNCTION checkback_lock_order_key() RETURNS trigger LANGUAGE p
     ; END';
 
 -- IF NOT EXISTS would lock a table before it looks, and so block the writers when this file runs again.
+-- All rows meet the condition of checkback_outbox_state, which hides that index from statements that name only seq. If the
+-- statistics say that the outbox is empty, the planner would otherwise read the whole index once for each number.
 DO 'DECLARE indexes NAME[] := ARRAY(SELECT indexname FROM pg_indexes WHERE schemaname = current_schema()); BEGIN
     IF ''checkback_order_age'' <> ALL (indexes) THEN
         CREATE INDEX checkback_order_age ON checkback_order (updated_hour, group_id)
@@ -113,7 +115,7 @@ DO 'DECLARE indexes NAME[] := ARRAY(SELECT indexname FROM pg_indexes WHERE schem
         CREATE INDEX checkback_inbox_age ON checkback_inbox (subscription_id, created_ms)
     ; END IF
     ; IF ''checkback_outbox_state'' <> ALL (indexes) THEN
-        CREATE INDEX checkback_outbox_state ON checkback_outbox (producer_group, state, seq)
+        CREATE INDEX checkback_outbox_state ON checkback_outbox (producer_group, state, seq) WHERE producer_group IS NOT NULL
     ; END IF
     ; IF ''checkback_outbox_order'' <> ALL (indexes) THEN
         CREATE INDEX checkback_outbox_order ON checkback_outbox (order_key, topic, producer_group, seq) WHERE order_key IS NOT NULL

@@ -163,3 +163,27 @@ async fn polls_do_not_read_rows_that_wait<D: TestDatabase>(engine: DatabaseEngin
     let read = fixture.database.count(read).await;
     assert!(read < 20 * WAITING_ROWS, "{POLLS} polls have read {read} rows");
 }
+
+/// The statistics of a vacuumed outbox say that it is empty, so all indexes look equally cheap to the planner.
+#[cfg(feature = "server-tests")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
+async fn rows_of_a_vacuumed_table_are_found_by_the_primary_key() {
+    use sea_orm::{ConnectionTrait, DbBackend, Statement};
+
+    let fixture = OutboxFixture::start(DatabaseEngine::Postgres).await;
+    let insert =
+        |rows| format!("INSERT INTO checkback_outbox (topic, body) SELECT 'T', 'x' FROM generate_series(1, {rows})");
+    fixture.commit(format!("{}; DELETE FROM checkback_outbox", insert(20_000))).await;
+    fixture.database.run("VACUUM ANALYZE checkback_outbox").await;
+    fixture.commit(insert(500)).await;
+
+    // The relay turns sequential scans off, and its prepared statements can get a generic plan after five batches.
+    let prepare = "SET LOCAL enable_seqscan = off; SET LOCAL plan_cache_mode = force_generic_plan;
+        PREPARE batch(bigint[]) AS DELETE FROM checkback_outbox WHERE seq = ANY ($1)";
+    let tx = fixture.database.lock(prepare).await;
+    let explain = Statement::from_string(DbBackend::Postgres, "EXPLAIN EXECUTE batch('{1}')");
+    let lines = tx.query_all_raw(explain).await.unwrap();
+    let plan = Vec::from_iter(lines.iter().map(|line| line.try_get_by_index::<String>(0).unwrap())).join("\n");
+    assert!(plan.contains("checkback_outbox_pkey"), "{plan}");
+}
