@@ -72,3 +72,10 @@ fn expiry_under_load_is_measured() {
         run_bench("expiry --only rate --engine postgres --runs 1 --seconds 1 --backlog 100000 --full-rows 200000");
     assert_eq!(table.matches("rows that expire").count(), 2, "{table}");
 }
+
+#[test]
+#[ignore = "needs MariaDB, and is slow"]
+fn deletion_of_inbox_rows_is_measured_on_mariadb() {
+    let table = run_bench("expiry --only cpu --engine mariadb --rows 5000 --backlog 250000");
+    assert!(table.contains("database CPU for deleting an inbox row"), "{table}");
+}

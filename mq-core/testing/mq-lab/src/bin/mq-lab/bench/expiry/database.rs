@@ -40,13 +40,22 @@ impl InboxDatabase {
         self.select("SELECT count(*) FROM effects").await
     }
 
+    /// Makes MariaDB count the changed rows of each table. PostgreSQL always does.
+    pub(super) async fn enable_statistics(&mut self) -> Result<()> {
+        if !self.is_postgres() {
+            self.execute("SET GLOBAL userstat = ON").await?;
+        }
+        Ok(())
+    }
+
     /// Reads the server's counter of deleted rows. Unlike a count of the rows, this always takes the same CPU time.
     pub(super) async fn deletions(&mut self) -> Result<i64> {
         let sql = if self.is_postgres() {
             "SELECT n_tup_del FROM pg_stat_user_tables WHERE relname = 'checkback_inbox'"
         } else {
-            "SELECT CAST(variable_value AS SIGNED) FROM information_schema.global_status
-             WHERE variable_name = 'HANDLER_DELETE'"
+            // The global status would also count the rows that the relay deletes in other tables.
+            "SELECT CAST(coalesce(sum(rows_changed), 0) AS SIGNED) FROM information_schema.table_statistics
+             WHERE table_schema = DATABASE() AND table_name = 'checkback_inbox'"
         };
         self.select(sql).await
     }
