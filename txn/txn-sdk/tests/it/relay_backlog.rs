@@ -164,26 +164,53 @@ async fn polls_do_not_read_rows_that_wait<D: TestDatabase>(engine: DatabaseEngin
     assert!(read < 20 * WAITING_ROWS, "{POLLS} polls have read {read} rows");
 }
 
-/// The statistics of a vacuumed outbox say that it is empty, so all indexes look equally cheap to the planner.
+/// The statistics of a vacuumed table can say that it is empty, and all its indexes then look equally cheap to the planner.
 #[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]
-async fn rows_of_a_vacuumed_table_are_found_by_the_primary_key() {
+async fn batch_scans_no_whole_index_of_a_vacuumed_table() {
     use sea_orm::{ConnectionTrait, DbBackend, Statement};
 
-    let fixture = OutboxFixture::start(DatabaseEngine::Postgres).await;
-    let insert =
-        |rows| format!("INSERT INTO checkback_outbox (topic, body) SELECT 'T', 'x' FROM generate_series(1, {rows})");
-    fixture.commit(format!("{}; DELETE FROM checkback_outbox", insert(20_000))).await;
-    fixture.database.run("VACUUM ANALYZE checkback_outbox").await;
-    fixture.commit(insert(500)).await;
+    let statement = |name: &str| {
+        let file = include_str!("../../src/database/statements/postgres.sql");
+        file.split("-- name: ").find_map(|section| section.strip_prefix(name)?.strip_prefix('\n')).unwrap()
+    };
+    let database = ScratchDatabase::with_orders(DatabaseEngine::Postgres).await;
+    crate::outbox_fixture::create_tables(&database).await;
+    let insert = |rows| {
+        format!(
+            "INSERT INTO checkback_outbox (topic, body) SELECT 'T', 'x' FROM generate_series(1, {rows});
+            INSERT INTO checkback_order (group_id, topic, order_key, updated_hour)
+            SELECT 1, 'T', sha256(int4send(i)), 1 FROM generate_series(1, {rows}) i"
+        )
+    };
+    database.run(format!("{}; DELETE FROM checkback_outbox; DELETE FROM checkback_order", insert(20_000)).leak()).await;
+    database.run("VACUUM (ANALYZE, TRUNCATE off) checkback_outbox, checkback_order").await;
+    database.run(insert(500).leak()).await;
 
-    // The relay turns sequential scans off, and its prepared statements can get a generic plan after five batches.
-    let prepare = "SET LOCAL enable_seqscan = off; SET LOCAL plan_cache_mode = force_generic_plan;
-        PREPARE batch(bigint[]) AS DELETE FROM checkback_outbox WHERE seq = ANY ($1)";
-    let tx = fixture.database.lock(prepare).await;
-    let explain = Statement::from_string(DbBackend::Postgres, "EXPLAIN EXECUTE batch('{1}')");
-    let lines = tx.query_all_raw(explain).await.unwrap();
-    let plan = Vec::from_iter(lines.iter().map(|line| line.try_get_by_index::<String>(0).unwrap())).join("\n");
-    assert!(plan.contains("checkback_outbox_pkey"), "{plan}");
+    let tx = database.lock(statement("begin_write")).await;
+    // A prepared statement can get a generic plan after five batches.
+    tx.execute_unprepared("SET LOCAL plan_cache_mode = force_generic_plan").await.unwrap();
+    let parameters = [
+        ("$schema.", ""),
+        ("$seq", "$1"),
+        ("$id", "$2"),
+        ("$group_id", "$3"),
+        ("$state", "$4"),
+        ("$new_state", "$4"),
+        ("$error", "$4"),
+    ];
+    for name in
+        ["select_unlocked_rows", "select_outbox_rows", "select_previous_rows", "delete_outbox_rows", "set_outbox_state"]
+    {
+        let sql = parameters.iter().fold(statement(name).to_owned(), |sql, (from, to)| sql.replace(from, to));
+        tx.execute_unprepared(&format!("PREPARE {name}(bigint[], bytea[], bigint, text) AS {sql}")).await.unwrap();
+        let explain = format!("EXPLAIN EXECUTE {name}('{{1}}', '{{1}}', 1, 'ready')");
+        let rows = tx.query_all_raw(Statement::from_string(DbBackend::Postgres, explain)).await.unwrap();
+        let plan = Vec::from_iter(rows.iter().map(|row| row.try_get_by_index::<String>(0).unwrap()));
+        // Only these indexes begin with the columns that the statements search by.
+        let is_search = |line: &String| line.contains("_pkey ") || line.contains("checkback_outbox_order ");
+        let mut scans = plan.iter().filter(|line| line.contains("Scan") && !line.contains("Bitmap Heap Scan"));
+        assert!(scans.all(is_search), "{name}: {plan:#?}");
+    }
 }

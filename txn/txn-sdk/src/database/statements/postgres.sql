@@ -213,10 +213,12 @@ ORDER BY producer_group, seq LIMIT $limit
 /*NO LOAD BALANCE*/ SELECT seq FROM $schema.checkback_outbox WHERE seq = ANY ($seq) FOR UPDATE SKIP LOCKED
 
 -- name: select_outbox_rows
+-- With an equality for the group, the planner might read all of checkback_order_age for each row. That index would need a sort here.
 /*NO LOAD BALANCE*/ SELECT seq, id, created_ms, producer_group, topic, body, body_text, tag, message_keys, properties, delay_ms, order_key,
     state, last_error, k.last_tx_id, k.home
 FROM $schema.checkback_outbox o LEFT JOIN LATERAL (SELECT last_tx_id, home FROM $schema.checkback_order WHERE o.order_key IS NOT NULL
-    AND group_id = $group_id AND topic = convert_to(o.topic, 'UTF8') AND order_key = convert_to(o.order_key, 'UTF8') LIMIT 1) k ON true
+    AND group_id = ANY (ARRAY[$group_id]) AND topic = convert_to(o.topic, 'UTF8') AND order_key = convert_to(o.order_key, 'UTF8')
+    ORDER BY group_id LIMIT 1) k ON true
 WHERE seq = ANY ($seq) ORDER BY seq
 
 -- name: select_previous_rows
