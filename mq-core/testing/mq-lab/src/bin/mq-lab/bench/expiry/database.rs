@@ -27,7 +27,10 @@ impl InboxDatabase {
         let connection = if server.engine == DatabaseEngine::Postgres {
             AdminConnection::Postgres(Box::new(Box::pin(PgConnection::connect(&url)).await?))
         } else {
-            AdminConnection::MariaDb(Box::new(Box::pin(MySqlConnection::connect(&url)).await?))
+            let mut connection = Box::pin(MySqlConnection::connect(&url)).await?;
+            // `deletions` reads the statistics of a table, which MariaDB does not collect by default.
+            sqlx::raw_sql("SET GLOBAL userstat = ON").execute(&mut connection).await?;
+            AdminConnection::MariaDb(Box::new(connection))
         };
         Ok(Self { group, url, connection })
     }
@@ -40,20 +43,12 @@ impl InboxDatabase {
         self.select("SELECT count(*) FROM effects").await
     }
 
-    /// Makes MariaDB count the changed rows of each table. PostgreSQL always does.
-    pub(super) async fn enable_statistics(&mut self) -> Result<()> {
-        if !self.is_postgres() {
-            self.execute("SET GLOBAL userstat = ON").await?;
-        }
-        Ok(())
-    }
-
     /// Reads the server's counter of deleted rows. Unlike a count of the rows, this always takes the same CPU time.
+    /// MariaDB's counter includes inserts and updates, so compare only readings between which no consumer ran.
     pub(super) async fn deletions(&mut self) -> Result<i64> {
         let sql = if self.is_postgres() {
             "SELECT n_tup_del FROM pg_stat_user_tables WHERE relname = 'checkback_inbox'"
         } else {
-            // The global status would also count the rows that the relay deletes in other tables.
             "SELECT CAST(coalesce(sum(rows_changed), 0) AS SIGNED) FROM information_schema.table_statistics
              WHERE table_schema = DATABASE() AND table_name = 'checkback_inbox'"
         };

@@ -61,7 +61,6 @@ impl FilledInbox {
     /// Returns the server's microseconds of CPU for each row, from the relay's start until the rows' space is free.
     async fn delete_rows(&mut self, due: i64) -> Result<f64> {
         let label = self.server.engine.label();
-        self.inbox.enable_statistics().await?;
         let deletions_before = self.inbox.deletions().await?;
         let pid = self.server.process_id()?;
         let mut samples = vec![CpuSample::take(pid)?];

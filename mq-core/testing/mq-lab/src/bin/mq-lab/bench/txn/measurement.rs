@@ -99,8 +99,8 @@ impl TxnBenchDeployment {
         let relay = if case.mode == PublishMode::RelayProgram { Some(self.start_relay()?) } else { None };
         // SQLite has no process of its own.
         let database_pid = self.database.process_id().ok();
-        let database_cpu = || database_pid.map(usage::cpu_with_children).transpose();
-        let database_cpu_before = database_cpu()?;
+        let read_database_cpu = || database_pid.map(usage::cpu_with_children).transpose();
+        let database_cpu_before = read_database_cpu()?;
         let ServiceRun { begin, end, mut orders } = run_service(command, broker).await?;
         let all_orders = orders.len() as f64;
         let window = begin.unix_micros..end.unix_micros;
@@ -115,7 +115,7 @@ impl TxnBenchDeployment {
             relay.stop()?;
         }
         Box::pin(self.database.vacuum()).await?;
-        let database_cpu = database_cpu()?.zip(database_cpu_before).map(|(after, before)| after - before);
+        let database_cpu = read_database_cpu()?.zip(database_cpu_before).map(|(after, before)| after - before);
         let delivered = arrivals.values().filter(|arrival| window.contains(*arrival)).count().min(orders.len());
         let deliveries_ms: Vec<_> =
             orders.iter().filter_map(|order| Some(order.delivery_ms(*arrivals.get(&order.id)?))).collect();
