@@ -163,6 +163,9 @@ func (d *database[T]) commit(ctx context.Context, rows []inboxRow, effect func(c
 func (d *database[T]) confirm(ctx context.Context, rows []inboxRow, commits []commitResult) (map[string]bool, error) {
 	keys := map[string]bool{}
 	err := d.transact(ctx, TxOptions{}, func(tx *transaction[T]) error {
+		if _, err := tx.exec("prefer_index"); err != nil {
+			return err
+		}
 		err := tx.query("select", parametersOf(rows), func(row Row) error {
 			var key []byte
 			err := row.Scan(&key)

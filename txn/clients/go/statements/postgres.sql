@@ -60,5 +60,9 @@ DECLARE checkback_handler CURSOR WITH HOLD FOR SELECT concat('checkback: a handl
 -- name: release
 CLOSE checkback_handler
 
+-- name: prefer_index
+-- While the table is small, the planner would scan it. A prepared statement keeps that plan until the next ANALYZE.
+/*NO LOAD BALANCE*/ SELECT set_config('enable_seqscan', 'off', true)
+
 -- name: select
 /*NO LOAD BALANCE*/ SELECT row_key FROM $schema.checkback_inbox WHERE row_key IN ({$row_key})

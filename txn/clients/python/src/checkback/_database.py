@@ -156,6 +156,8 @@ class Database:
     async def confirm(self, call: Call, rows: Sequence[Parameters], epochs: set[int | None]) -> set[bytes]:
         """Returns the keys of those rows that no failover can lose. A commit may report success after a rollback."""
         async with self._transaction(call) as transaction:
+            if transaction.dialect == "postgres":
+                await transaction.write("prefer_index")
             keys = {bytes(key) for (key,) in await transaction.select("select", *rows)}
             status = await transaction.status()
             target = status.written

@@ -27,6 +27,7 @@ in_each_variant!(repeated_delivery_changes_the_database_once:
 );
 in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it);
 on_postgres!(delay_does_not_count_as_age);
+on_postgres!(confirmation_does_not_scan_a_small_inbox);
 in_each_language!(message_has_the_row_of_the_contract);
 in_each_language!(explain_shows_the_row_in_a_cluster_with_users);
 in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage:
@@ -102,6 +103,31 @@ async fn delay_does_not_count_as_age(variant: Variant, kind: DatabaseKind) {
 
     assert_eq!(service.responses("timer", 1).await, ["handled"]);
     assert_eq!(database.texts("SELECT CONCAT(born_ms, '') FROM checkback_inbox").await, ["2500"]);
+}
+
+/// A prepared statement would keep that plan while a burst of messages fills the table.
+async fn confirmation_does_not_scan_a_small_inbox(variant: Variant, kind: DatabaseKind) {
+    const MESSAGES: usize = 50;
+    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+    let _relay = deployment.start_relay();
+    let database = &deployment.database;
+    database.execute("ANALYZE checkback_inbox").await;
+    let mut service = deployment.driver(variant).await;
+    assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
+    for number in 0..MESSAGES {
+        let key = format!("order-{number}");
+        deployment.send(Message::new(TOPIC, key.clone()).key(key.clone())).await;
+        assert_eq!(service.responses(&key, 1).await, ["handled"]);
+    }
+
+    // A session reports its statistics when it ends.
+    service.kill();
+    let inserted = "SELECT n_tup_ins::text FROM pg_stat_user_tables WHERE relid = 'checkback_inbox'::regclass";
+    eventually("the inserts are reported", async || database.texts(inserted).await == [MESSAGES.to_string()]).await;
+    let scans = "SELECT seq_scan::text FROM pg_stat_user_tables WHERE relid = 'checkback_inbox'::regclass";
+    let scans: usize = database.texts(scans).await[0].parse().unwrap();
+    // The check of the server may scan the table, but runs only every ten seconds.
+    assert!(scans < MESSAGES / 2, "{scans} scans for {MESSAGES} messages");
 }
 
 async fn message_has_the_row_of_the_contract(variant: Variant, kind: DatabaseKind) {

@@ -136,6 +136,9 @@ final class InboxDatabase {
     /** Returns the keys of those rows that no failover can lose. A commit may report success after a rollback. */
     Set<ByteBuffer> confirm(InboxCall call, List<InboxRow> rows, Collection<Commit> commits) {
         return transact(call, TransactionDefinition.withDefaults(), jdbc -> {
+            if (database.dialect() == Dialect.POSTGRESQL) {
+                execute(jdbc, "prefer_index", List.of());
+            }
             var keys = query(jdbc, "select", parametersOf(rows), (row, index) -> ByteBuffer.wrap(row.getBytes(1)));
             var first = readStatus(jdbc);
             var status = first;
