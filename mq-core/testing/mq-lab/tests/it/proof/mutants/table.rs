@@ -45,13 +45,13 @@ impl Mutant {
     }
 }
 
-const DRIVER: &str = "txn/txn-coordinator/src/driver.rs";
-const ENGINE: &str = "txn/txn-coordinator/src/engine.rs";
-const PARKED: &str = "txn/txn-coordinator/src/parked_actions.rs";
-const PLAN: &str = "txn/txn-coordinator/src/plan.rs";
-const PREDECESSORS: &str = "txn/txn-coordinator/src/predecessors.rs";
-const REPLAY: &str = "txn/txn-coordinator/src/replay.rs";
-const TICK: &str = "txn/txn-coordinator/src/tick.rs";
+const DRIVER: &str = "mq-core/server/txn-coordinator/src/driver.rs";
+const ENGINE: &str = "mq-core/server/txn-coordinator/src/engine.rs";
+const PARKED: &str = "mq-core/server/txn-coordinator/src/parked_actions.rs";
+const PLAN: &str = "mq-core/server/txn-coordinator/src/plan.rs";
+const PREDECESSORS: &str = "mq-core/server/txn-coordinator/src/predecessors.rs";
+const REPLAY: &str = "mq-core/server/txn-coordinator/src/replay.rs";
+const TICK: &str = "mq-core/server/txn-coordinator/src/tick.rs";
 const CALLER: &str = "txn/txn-sdk/src/producer/caller_transaction.rs";
 const CONSUMER: &str = "txn/txn-sdk/src/consumer/delivery.rs";
 const DECISION: &str = "txn/txn-sdk/src/decision.rs";
