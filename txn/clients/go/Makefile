@@ -4,7 +4,7 @@
 root := ../../..
 output := $(root)/target/contract-go
 require := $(root)/.ci/require
-driver := $(root)/mq-core/testing/mq-lab/clients/contract/go
+driver := $(root)/txn/clients/conformance/drivers/go
 protos := $(abspath $(root)/mq-core/common/mq-grpc-api/proto)
 sources := $(shell find . -name '*.go' -o -name 'go.*' -o -name '*.sql')
 release := checkback-go-$(shell sed -n 's/^const version = "\(.*\)"/\1/p' transport.go)

@@ -1,4 +1,4 @@
-// Tests of the consumer that need no broker and no database. The crash table in txn/txn-relay runs this module against real ones.
+// Tests of the consumer that need no broker and no database. The suite in ../conformance runs this module against real ones.
 
 package checkback_test
 

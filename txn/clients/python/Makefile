@@ -4,7 +4,7 @@
 root := $(abspath ../../..)
 output := $(root)/target/contract-python
 wheels := $(root)/target/libraries/python
-driver := $(root)/mq-core/testing/mq-lab/clients/contract/python
+driver := $(root)/txn/clients/conformance/drivers/python
 benchmark := $(root)/mq-core/testing/mq-lab/clients/bench-python
 python := $(output)/venv/bin/python
 descriptors := src/checkback/_rocketmq.binpb

@@ -25,7 +25,7 @@ bench-cluster: apache java
 bench-languages: apache drivers $(target)/bench-spring/bench-spring.jar
 bench-txn: apache $(target)/bench-txn/bench-txn.jar
 
-# Each driver in contract/ is built together with the library that it drives.
+# Each driver of the conformance suite is built together with the library that it drives.
 drivers:
 	$(MAKE) -C $(root)/txn/clients/spring driver
 	$(MAKE) -C $(root)/txn/clients/go driver

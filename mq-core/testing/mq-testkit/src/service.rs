@@ -1,6 +1,6 @@
 //! A service that uses one of our libraries, as a child process: an example, or a driver, which runs the cases that a test names.
 //!
-//! The drivers are in `mq-lab/clients/contract`. They read lines `COMMAND KEY [OPTION]...`, run them concurrently, and print
+//! The drivers are in `txn/clients/conformance/drivers`. They read lines `COMMAND KEY [OPTION]...`, run them concurrently, and print
 //! lines `KEY RESPONSE`. A consumer's responses have the message's body as their key.
 
 #![allow(clippy::unwrap_used, reason = "only tests use this, and their panic prints the service's output")]

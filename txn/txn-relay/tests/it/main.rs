@@ -6,7 +6,6 @@ mod compare;
 mod connection_limit;
 mod explain;
 mod fixture;
-mod languages;
 mod many_databases;
 mod outbox;
 mod program;

@@ -1,5 +1,5 @@
 //! Connections that fall silent, or stay with a server that has become read-only. No wait for them is endless.
-//! The cases that all languages share are in the tests of `txn-relay`.
+//! The cases that all languages share are in `txn/clients/conformance`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -65,6 +65,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
     ),
     ("txn-sdk", &["mq-protocol", "mq-auth", "mq-process", "mq-client"]),
     ("txn-relay", &["mq-protocol", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
+    ("conformance", &[]),
     ("shop-platform", &["mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("shop-simulators", &["mq-net", "shop-platform"]),
     ("shop-analytics", &["mq-process", "txn-sdk", "shop-platform"]),
@@ -137,7 +138,7 @@ const LAB: &str = "mq-lab";
 /// Dependencies of tests that intentionally point the other way: the tests of both clients use a broker in their process, and
 /// the model of a replica group uses the controller's rules. The console's tests give their broker a small disk.
 /// The tests of the client, the SDK and the relay inspect the broker with the admin client.
-/// The relay's tests use the lab's replica group, and send the shop's ORDER_PAID to the examples.
+/// The conformance suite uses the lab's replica group, and sends the shop's ORDER_PAID to the examples.
 /// The tests of the gRPC front end share topics with the remoting client.
 /// The tests of the program `mq` call it through gRPC.
 /// The order service's tests run the simulated third parties.
@@ -146,7 +147,7 @@ const TEST_EDGES: &[(&str, &[&str])] = &[
     ("mq-client", &["mq-store", "mq-admin"]),
     ("mq-admin", &["mq-broker", "mq-namesrv", "mq-net"]),
     ("txn-sdk", &["mq-net", "mq-admin"]),
-    ("txn-relay", &[LAB, "shop-platform"]),
+    ("conformance", &[LAB, "mq-protocol", "mq-net", "mq-client", "mq-admin", "txn-sdk", "shop-platform"]),
     ("mq-console", &["mq-store"]),
     ("mq-server", &["mq-grpc-api"]),
     ("mq-replica", &["mq-controller"]),

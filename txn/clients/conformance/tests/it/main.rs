@@ -1,6 +1,8 @@
 //! The libraries for Spring, Go, Python and Rust with real processes: a broker, relays, a database, and a service of each
 //! language. `make test-slow PROFILE=languages` builds the services and runs these tests.
 
+#![allow(clippy::unwrap_used, reason = "helpers of tests: a failed unwrap is a failed test")]
+
 mod connections;
 mod crash_table;
 mod crash_test;
@@ -49,7 +51,7 @@ macro_rules! test_rows {
 /// Runs `$claim` in Spring, Go and Python on PostgreSQL.
 macro_rules! on_postgres {
     ($claim:ident $(: $($further_rows:tt)+)?) => {
-        crate::languages::test_rows!($claim:
+        crate::test_rows!($claim:
             spring(SPRING_JDBC, Postgres),
             go(GO_PGX, Postgres),
             python(PYTHON_PSYCOPG, Postgres),
@@ -61,7 +63,7 @@ macro_rules! on_postgres {
 /// Runs `$claim` in Spring, Go and Python on both databases.
 macro_rules! in_each_language {
     ($claim:ident $(: $($further_rows:tt)+)?) => {
-        crate::languages::test_rows!($claim:
+        crate::test_rows!($claim:
             spring_on_postgres(SPRING_JPA, Postgres),
             spring_on_mysql(SPRING_JDBC, MySql),
             go_on_postgres(GO_PGX, Postgres),
@@ -76,7 +78,7 @@ macro_rules! in_each_language {
 /// Runs `$claim` with each database library of Spring, Go and Python, on each database that it supports.
 macro_rules! in_each_variant {
     ($claim:ident $(: $($further_rows:tt)+)?) => {
-        crate::languages::test_rows!($claim:
+        crate::test_rows!($claim:
             spring_jdbc_on_postgres(SPRING_JDBC, Postgres),
             spring_jdbc_on_mysql(SPRING_JDBC, MySql),
             spring_jpa_on_postgres(SPRING_JPA, Postgres),

@@ -8,9 +8,9 @@
   <packaging>pom</packaging>
 
   <modules>
-    <module>../../../../../../target/spring-starter</module>
-    <module>../../../../../../target/spring-starter/example</module>
-    <module>../../../../../../target/spring-starter/shardingsphere</module>
+    <module>../../../../../target/spring-starter</module>
+    <module>../../../../../target/spring-starter/example</module>
+    <module>../../../../../target/spring-starter/shardingsphere</module>
     <module>pom.xml</module>
   </modules>
 </project>

@@ -133,7 +133,7 @@
   </dependencies>
 
   <build>
-    <directory>${project.basedir}/../../../../../../target/contract-spring/${driver.directory}</directory>
+    <directory>${project.basedir}/../../../../../target/contract-spring/${driver.directory}</directory>
     <finalName>application</finalName>
     <plugins>
       <plugin>

@@ -35,7 +35,7 @@ in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage:
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
     python_django(PYTHON_DJANGO, Postgres),
 );
-crate::languages::test_rows!(new_group_starts_at_the_oldest_message:
+crate::test_rows!(new_group_starts_at_the_oldest_message:
     spring(SPRING_JDBC, Postgres),
     go(GO_SQL, Postgres),
     python(PYTHON_PSYCOPG, Postgres),

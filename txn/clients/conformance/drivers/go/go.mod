@@ -76,4 +76,4 @@ require (
 	mellium.im/sasl v0.3.2 // indirect
 )
 
-replace checkback.example/checkback => ../../../../../../txn/clients/go
+replace checkback.example/checkback => ../../../go

@@ -16,7 +16,7 @@ fn crash_test(mistake: &str, variables: &[(&str, &str)]) -> (Option<i32>, String
     mq.env("PYTHON", workspace().join("target/contract-python/venv/bin/python"));
     mq.env("PYTHONPATH", workspace().join("txn/clients/python/src"));
     mq.env("PYTHONPYCACHEPREFIX", workspace().join("target/contract-python/bytecode"));
-    mq.env("SHOP", workspace().join("txn/txn-relay/tests/it/languages/crash_test_shop.py"));
+    mq.env("SHOP", workspace().join("txn/clients/conformance/tests/it/crash_test_shop.py"));
     mq.env("MISTAKE", mistake).envs(variables.iter().copied());
     let output = mq.current_dir(directory.path()).output().unwrap();
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())

@@ -51,7 +51,7 @@ pub(super) fn command(deployment: &Deployment, variant: Variant) -> Command {
     // The proxy has to read the statements.
     let query = if database.kind == DatabaseKind::Postgres { "" } else { "?ssl-mode=disabled" };
     let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--exact", "languages::rust_driver::child", "--nocapture"]).envs(deployment.environment.clone());
+    command.args(["--exact", "rust_driver::child", "--nocapture"]).envs(deployment.environment.clone());
     command.env(NAME_SERVER_VARIABLE, &deployment.name_server).env(DATABASE_VARIABLE, &database.url);
     command.env(PROXY_VARIABLE, format!("{}{query}", database.proxy.url)).env(VARIANT_VARIABLE, variant.name);
     command

@@ -1,12 +1,19 @@
 //! One relay with the JDBC URLs and schemas of services on different engines.
 
+use std::process::Output;
+
 use mq_testkit::database::DatabaseKind;
+use mq_testkit::process::mq_binary;
 use mq_testkit::relay::RelayProcess;
+use tokio::process::Command;
 use url::Url;
 
 use super::database::ServiceDatabase;
 use super::deployment::Deployment;
-use crate::fixture::run;
+
+async fn new_identity(arguments: &[&str]) -> Output {
+    Command::new(mq_binary().unwrap()).args(["outbox", "new-identity"]).args(arguments).output().await.unwrap()
+}
 
 fn jdbc_url(database: &ServiceDatabase, scheme: &str, name: &str) -> String {
     let url = Url::parse(&database.proxy.url).unwrap();
@@ -41,8 +48,8 @@ async fn relay_finds_the_schemas_of_jdbc_urls() {
         (postgres, postgres_url.as_str(), "stock", "SELECT encode(id, 'hex') FROM stock.checkback_database"),
         (&mysql, mysql_url.as_str(), mysql.name.as_str(), "SELECT lower(hex(id)) FROM checkback_database"),
     ] {
-        let output = run("outbox", &["new-identity", "--json", "--database", url, "--schema", schema]).await;
-        let printed: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
+        let output = new_identity(&["--json", "--database", url, "--schema", schema]).await;
+        let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(database.texts(query).await, [printed["id"].as_str().unwrap()]);
     }
 
@@ -53,7 +60,7 @@ async fn relay_finds_the_schemas_of_jdbc_urls() {
         format!("{mysql_url}&verifyServerCertificate=yes"),
         format!("{mysql_url}&sslmode=verify-full"),
     ] {
-        let output = run("outbox", &["new-identity", "--database", &url]).await;
-        assert_eq!(output.status, Some(1), "{url}");
+        let output = new_identity(&["--database", &url]).await;
+        assert_eq!(output.status.code(), Some(1), "{url}");
     }
 }
