@@ -214,9 +214,9 @@ benchmark := $(firstword $(ARGS))
 
 bench: $(if $(filter inbox,$(benchmark)),servers) ## Measures the broker; ARGS chooses another benchmark of performance.md
 	@$(require) cargo cc $(if $(filter expiry languages multi-broker txn,$(benchmark)),$(databases))
-	$(if $(filter apache cluster languages multi-broker txn,$(benchmark)),$(MAKE) -C $(clients) bench-$(benchmark))
-	$(dist_build) --bin mq --bin mq-lab
-	BUILT_PROGRAMS=$(CURDIR)/target/dist target/dist/mq-lab bench $(or $(ARGS),apache --ours-only --runs 1 --warmup 1)
+	$(if $(filter apache cluster languages multi-broker txn,$(benchmark)),$(MAKE) -C mq-core/testing/mq-benchmarks/programs $(benchmark))
+	$(dist_build) --bin mq --bin mq-benchmarks
+	BUILT_PROGRAMS=$(CURDIR)/target/dist target/dist/mq-benchmarks $(or $(ARGS),apache --ours-only --runs 1 --warmup 1)
 
 bench-shop: ## Measures the whole shop on PostgreSQL
 	@$(require) $(demo_programs) initdb

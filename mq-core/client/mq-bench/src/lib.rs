@@ -1,7 +1,7 @@
 //! The load generator of `mq bench`. It measures any broker that speaks RocketMQ's remoting protocol or its gRPC protocol.
 //!
 //! It has one thread and raw pipelined connections, because it shares the machine with the broker. The warm-up and the time
-//! after the end are not counted. This crate starts no server: `mq-lab bench` does.
+//! after the end are not counted. This crate starts no server: `mq-benchmarks` does.
 //!
 //! All benchmarks of the workspace measure and report with `statistics`, `histogram`, `usage`, `table` and `measurement`.
 

@@ -1,4 +1,4 @@
-# Builds the programs in other languages that tests (`all`) and benchmarks (`bench-NAME`) run, below the repository's target/.
+# Builds the programs in other languages that the tests run, below the repository's target/.
 # `java`, `grpc-java`, `apache` and `drivers` build only that part. `spellings` regenerates the tables of mq-protocol's tests.
 
 root := ../../../..
@@ -12,18 +12,13 @@ apache_servers := $(target)/apache/fetched $(target)/apache-proxy/fetched
 python_environments := $(patsubst %,$(target)/%/installed,cpp-clients grpc-python patroni seekdb)
 node_packages := $(target)/node-clients/installed $(target)/grpc-node/installed
 
-.PHONY: all java grpc-java apache drivers spellings bench-apache bench-cluster bench-languages bench-multi-broker bench-txn
+.PHONY: all java grpc-java apache drivers spellings
 
 all: apache drivers $(test_jars) $(python_environments) $(node_packages) $(target)/go-clients/go-clients \
 	$(target)/grpc-go/scenarios $(target)/grpc-rust/debug/scenarios $(target)/grpc-java-5.0.3/rocketmq-client-java-5.0.3.jar
 java: $(target)/java-clients/java-clients.jar
 grpc-java: $(target)/grpc-java/grpc-java.jar
 apache: $(apache_servers)
-
-bench-apache bench-multi-broker: apache
-bench-cluster: apache java
-bench-languages: apache drivers $(target)/bench-spring/bench-spring.jar
-bench-txn: apache $(target)/bench-txn/bench-txn.jar
 
 # Each driver of the conformance suite is built together with the library that it drives.
 drivers:
@@ -45,17 +40,9 @@ $(target)/grpc-java/grpc-java.jar: grpc/java/pom.xml $(shell find grpc/java/src 
 $(target)/grpc-java-oldest/grpc-java.jar: grpc/java/pom.xml $(shell find grpc/java/src -type f)
 $(target)/grpc-java-oldest/grpc-java.jar: profile := --activate-profiles oldest
 $(target)/grpc-spring/grpc-spring.jar: grpc/spring/pom.xml $(shell find grpc/java/src grpc/spring/src -type f)
-$(target)/bench-txn/bench-txn.jar: bench-txn/pom.xml $(shell find bench-txn/src -type f)
-$(apache_servers) $(test_jars) $(target)/bench-txn/bench-txn.jar:
+$(apache_servers) $(test_jars):
 	@$(require) javac mvn
 	$(maven) --file $(filter %/pom.xml,$^) $(profile) package
-	@touch $@
-
-# The reactor includes the copy of the starter that `drivers` makes.
-$(target)/bench-spring/bench-spring.jar: $(shell find -L bench-spring $(root)/txn/clients/spring -type f -not -name '*.md') | drivers
-	@$(require) javac mvn
-	rm -rf $(@D)/lib
-	$(maven) --file bench-spring/reactor.xml -Dmaven.test.skip package
 	@touch $@
 
 $(target)/grpc-java-5.0.3/rocketmq-client-java-5.0.3.jar:

@@ -1,6 +1,6 @@
 //! Utilities for the tests of other crates: brokers in this process and as real processes, and real Redis, S3 and database servers.
 //!
-//! Many test programs wait for this crate, so it stays small. Benchmarks and tests of the whole system are in mq-lab.
+//! Many test programs wait for this crate, so it stays small. Tests of the whole system are in mq-lab.
 
 #![allow(clippy::disallowed_types, reason = "test utilities probe servers with raw sockets")]
 

@@ -4,7 +4,6 @@
 #![allow(clippy::disallowed_types, reason = "tests play peers on raw sockets")]
 
 mod apache;
-mod bench;
 mod clients;
 mod cluster;
 mod dashboard;

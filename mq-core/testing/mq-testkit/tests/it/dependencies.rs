@@ -124,6 +124,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     (LAB, &[SUPPORT, "mq-protocol", "mq-grpc-api", "mq-net", "mq-client", "mq-admin", "mq-bench", "txn-sdk", TESTKIT]),
+    (BENCHMARKS, &[SUPPORT, "mq-protocol", "mq-client", "mq-admin", "mq-bench", "txn-sdk", TESTKIT, LAB]),
 ];
 
 /// The tests of every crate may use it.
@@ -134,6 +135,7 @@ const EMBEDDED: &str = "mq-embedded";
 const TESTKIT: &str = "mq-testkit";
 /// The system tests may use every crate.
 const LAB: &str = "mq-lab";
+const BENCHMARKS: &str = "mq-benchmarks";
 
 /// Dependencies of tests that intentionally point the other way: the tests of both clients use a broker in their process, and
 /// the model of a replica group uses the controller's rules. The console's tests give their broker a small disk.
@@ -219,7 +221,7 @@ fn allowed(allowed_edges: &BTreeMap<&str, &[&str]>, edge: &DependencyEdge) -> bo
 }
 
 fn is_for_development(name: &str) -> bool {
-    [SUPPORT, TESTKIT].contains(&name) || name.ends_with("-lab")
+    [SUPPORT, TESTKIT, BENCHMARKS].contains(&name) || name.ends_with("-lab")
 }
 
 /// Describes every edge from a shipped crate to the test kit or a lab crate. An indirect dependency has such an edge, too.

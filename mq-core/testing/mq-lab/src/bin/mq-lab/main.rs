@@ -1,6 +1,5 @@
-//! The program `mq-lab`: benchmarks, soaks and fixtures that start their own servers. The Makefile's targets call it.
+//! The program `mq-lab`: soaks and fixtures that start their own servers. The Makefile's targets call it.
 
-mod bench;
 mod console_fixture;
 mod replay_apache;
 mod soak_cluster;
@@ -10,8 +9,6 @@ use clap::Parser;
 
 #[derive(Parser)]
 enum Command {
-    /// Runs a benchmark.
-    Bench(Box<bench::BenchOptions>),
     /// Plays rounds of random faults on a replica group of real processes. It needs root.
     SoakCluster(soak_cluster::SoakOptions),
     /// Plays public tickets about transactions against Apache RocketMQ and this broker.
@@ -24,7 +21,6 @@ enum Command {
 fn main() -> Result<()> {
     mq_testkit::programs::allow_all();
     match Command::parse() {
-        Command::Bench(options) => bench::run(*options),
         Command::SoakCluster(options) => soak_cluster::run(&options),
         Command::ReplayApache(options) => replay_apache::run(&options),
         Command::ConsoleFixture(fixture) => console_fixture::run(fixture),

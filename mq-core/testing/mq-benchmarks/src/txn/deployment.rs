@@ -17,7 +17,7 @@ use sqlx::{AssertSqlSafe, Connection, MySqlConnection, PgConnection};
 use super::TOPIC;
 use super::case::DatabaseEngine;
 use super::pacer::unix_micros;
-use crate::bench::servers::{ApacheServer, BenchmarkServer, CheckbackServer};
+use crate::servers::{ApacheServer, BenchmarkServer, CheckbackServer};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);

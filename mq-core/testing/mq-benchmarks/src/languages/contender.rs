@@ -16,9 +16,9 @@ use tempfile::TempDir;
 
 use super::run::ObservedRun;
 use super::service::{Load, MeasuredService};
-use crate::bench::servers::directory;
-use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase};
+use crate::servers::directory;
+use crate::txn::case::DatabaseEngine;
+use crate::txn::deployment::{DeployedBroker, DeployedDatabase};
 
 const GROUP: &str = "bench-orders";
 /// Each run has a range of this many order ids.
@@ -148,12 +148,12 @@ impl Contender {
     }
 }
 
-/// Returns the command of a program in bench-python.
+/// Returns the command of a program in programs/python.
 pub(super) fn python_program(name: &str) -> Command {
     let library = workspace().join("txn/clients/python/src");
     let output = workspace().join("target/contract-python");
     let mut command = Command::new(output.join("venv/bin/python"));
-    command.arg(workspace().join("mq-core/testing/mq-lab/clients/bench-python").join(name));
+    command.arg(workspace().join("mq-core/testing/mq-benchmarks/programs/python").join(name));
     command.env("PYTHONPATH", library).env("PYTHONPYCACHEPREFIX", output.join("bytecode"));
     command
 }

@@ -15,8 +15,8 @@ use mq_testkit::multi_broker::MultiBrokerOptions;
 use mq_testkit::scaling::{BROKER_A, BROKER_B};
 
 use super::{MultiBrokerBenchOptions, QUEUES, TOPIC, WARMUP, process_ids, replica_groups, start_cluster};
-use crate::bench::scenarios::{Operation, run_grpc, target, timed};
-use crate::bench::servers::{ApacheServer, BenchmarkServer as _, directory};
+use crate::scenarios::{Operation, run_grpc, target, timed};
+use crate::servers::{ApacheServer, BenchmarkServer as _, directory};
 
 /// The client dials `entry`, and the broker of `target` stores the message.
 struct ForwardingPath {

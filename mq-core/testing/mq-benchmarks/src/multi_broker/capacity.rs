@@ -12,7 +12,7 @@ use mq_testkit::scaling::BROKER_A;
 use mq_testkit::security::{TestSecurity, security_options};
 
 use super::{MultiBrokerBenchOptions, TOPIC, replica_groups, start_cluster};
-use crate::bench::scenarios::{self, Operation, Protocol, timed};
+use crate::scenarios::{self, Operation, Protocol, timed};
 
 pub(super) fn measure(options: &MultiBrokerBenchOptions) -> Result<Vec<Measurement>> {
     let cluster = start_cluster(MultiBrokerOptions { secure: true, ..replica_groups(1) })?;

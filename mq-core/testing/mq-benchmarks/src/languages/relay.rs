@@ -13,10 +13,10 @@ use sqlx::{AssertSqlSafe, Connection, PgConnection};
 use tokio::time::{Instant, sleep};
 
 use super::LanguagesBenchOptions;
-use crate::bench::servers::directory;
-use crate::bench::txn::TOPIC;
-use crate::bench::txn::deployment::DeployedBroker;
-use crate::bench::txn::pacer::unix_micros;
+use crate::servers::directory;
+use crate::txn::TOPIC;
+use crate::txn::deployment::DeployedBroker;
+use crate::txn::pacer::unix_micros;
 
 /// A relay has reached its longest interval between polls well within this time after its last row.
 const BACKOFF_TIME: Duration = Duration::from_secs(3);

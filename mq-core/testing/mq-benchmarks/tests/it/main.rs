@@ -1,19 +1,18 @@
-//! `mq-lab bench`: its scenarios start their own servers, measure them and leave nothing behind.
+//! The benchmarks start their own servers, measure them and leave nothing behind.
 
 use std::process::{Command, Stdio};
 
 use mq_testkit::process::mq_binary;
 use mq_testkit::programs::assert_declared;
 
-/// The laboratory's brokers have log files of 1 GiB, which take seconds to reserve in memory.
+/// The benchmarks' brokers have log files of 1 GiB, which take seconds to reserve in memory.
 const ON_DISK: &str = env!("CARGO_TARGET_TMPDIR");
 
 /// Returns what a benchmark prints. It must succeed, and remove its files.
 fn run_bench(line: &str) -> String {
     assert_declared("PostgreSQL");
     let directory = tempfile::tempdir_in(ON_DISK).expect("a directory");
-    let output = Command::new(env!("CARGO_BIN_EXE_mq-lab"))
-        .arg("bench")
+    let output = Command::new(env!("CARGO_BIN_EXE_mq-benchmarks"))
         .args(line.split(' '))
         .arg("--dir")
         .arg(directory.path())

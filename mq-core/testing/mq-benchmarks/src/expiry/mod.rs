@@ -90,7 +90,7 @@ impl ExpiryBench<'_> {
     fn consumer(&self, inbox: &InboxDatabase, handled: i64, seconds: f64) -> Result<Command> {
         let backlog = self.options.backlog.saturating_sub(handled as usize);
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["bench", "inbox-service", "--batch", "--metric", "drain-rate", "--database", &inbox.url]);
+        command.args(["inbox-service", "--batch", "--metric", "drain-rate", "--database", &inbox.url]);
         command.args(["--name-servers", self.name_servers, "--group", &inbox.group]);
         command.args(["--seconds", &seconds.to_string(), "--backlog", &backlog.to_string()]);
         Ok(command)

@@ -4,8 +4,8 @@ use anyhow::{Context, Result};
 use sqlx::{AssertSqlSafe, Connection, MySqlConnection, PgConnection};
 
 use super::RETENTION_MS;
-use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::DeployedDatabase;
+use crate::txn::case::DatabaseEngine;
+use crate::txn::deployment::DeployedDatabase;
 
 enum AdminConnection {
     Postgres(Box<PgConnection>),

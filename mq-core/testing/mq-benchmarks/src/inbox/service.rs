@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use txn_sdk::{Consumer, ConsumerCounters, Database, HandlerResult, Inbox, Message, Msg, Transaction, TxnProducer};
 
-use crate::bench::txn::backlog::{QUEUES, handled, measure_rate, wait_until_handled};
-use crate::bench::txn::database::{OrderDatabase, execute_with_sea_orm};
-use crate::bench::txn::pacer::OrderPacer;
+use crate::txn::backlog::{QUEUES, handled, measure_rate, wait_until_handled};
+use crate::txn::database::{OrderDatabase, execute_with_sea_orm};
+use crate::txn::pacer::OrderPacer;
 
 pub(crate) const BACKLOG_TOPIC: &str = "BACKLOG";
 /// Nobody consumes what the handlers publish.

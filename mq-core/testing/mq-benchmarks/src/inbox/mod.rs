@@ -108,7 +108,7 @@ impl InboxBench<'_> {
         let name = format!("inbox_{:016x}", rand::random::<u64>());
         let url = Box::pin(self.database.create_empty(&name)).await?;
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["bench", "inbox-service"]).args(contender.arguments);
+        command.arg("inbox-service").args(contender.arguments);
         command.args(["--metric", &argument_value(&metric), "--database", &url]);
         command.args(["--name-servers", self.name_servers, "--group", &name]);
         command.args(["--seconds", &self.options.seconds.to_string(), "--backlog", &self.options.backlog.to_string()]);

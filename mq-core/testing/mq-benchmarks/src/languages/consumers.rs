@@ -20,9 +20,9 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::LanguagesBenchOptions;
-use crate::bench::servers::directory;
-use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::{DeployedBroker, DeployedDatabase};
+use crate::servers::directory;
+use crate::txn::case::DatabaseEngine;
+use crate::txn::deployment::{DeployedBroker, DeployedDatabase};
 
 const TOPIC: &str = "BACKLOG";
 const RATE: &str = "messages/s";

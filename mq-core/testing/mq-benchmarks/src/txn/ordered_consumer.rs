@@ -15,7 +15,7 @@ use super::TxnBenchOptions;
 use super::backlog::{QUEUES, fill_topic, measure_rate};
 use super::case::DatabaseEngine;
 use super::deployment::{DeployedBroker, DeployedDatabase};
-use crate::bench::servers::directory;
+use crate::servers::directory;
 
 const KEYED_TOPIC: &str = "WITH_KEYS";
 const TOPICS: [&str; 2] = [KEYED_TOPIC, "WITHOUT_KEYS"];

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mq_bench::statistics::{median, percentile};
 
-use crate::bench::txn::pacer::CommittedOrder;
+use crate::txn::pacer::CommittedOrder;
 
 pub(super) const THROUGHPUT: &str = "transactions/s that reach the consumer";
 pub(super) const COMMITS: &str = "commits/s";

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
-use crate::bench::txn::pacer::CommittedOrder;
+use crate::txn::pacer::CommittedOrder;
 
 /// The service may be silent for this long, in addition to the length of its run.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);

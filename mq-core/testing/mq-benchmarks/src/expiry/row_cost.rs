@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep};
 
 use super::database::InboxDatabase;
 use super::{ExpiryBench, ExpiryPart};
-use crate::bench::inbox::run_and_read_metric;
-use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::DeployedDatabase;
+use crate::inbox::run_and_read_metric;
+use crate::txn::case::DatabaseEngine;
+use crate::txn::deployment::DeployedDatabase;
 
 /// The consumer runs for this long, as often as the rows need.
 const WRITE_SECONDS: f64 = 3.0;

@@ -12,16 +12,10 @@ mod servers;
 mod txn;
 
 use anyhow::Result;
-use clap::{Args, Subcommand};
+use clap::Parser;
 
-#[derive(Args)]
-pub(crate) struct BenchOptions {
-    #[command(subcommand)]
-    scenario: BenchSubcommand,
-}
-
-#[derive(Subcommand)]
-enum BenchSubcommand {
+#[derive(Parser)]
+enum Benchmark {
     /// Measures Apache RocketMQ 5.5 and ours in turn.
     Apache(apache::CompareApacheOptions),
     /// Measures reads of a backlog that has left the page cache, and live transactions beside them.
@@ -46,17 +40,18 @@ enum BenchSubcommand {
     MultiBroker(multi_broker::MultiBrokerBenchOptions),
 }
 
-pub(crate) fn run(options: BenchOptions) -> Result<()> {
-    match options.scenario {
-        BenchSubcommand::Apache(options) => apache::compare(&options),
-        BenchSubcommand::Cold(options) => cold::measure(&options),
-        BenchSubcommand::Txn(options) => txn::compare(&options),
-        BenchSubcommand::TxnService(options) => txn::service::run(&options),
-        BenchSubcommand::Inbox(options) => inbox::compare(&options),
-        BenchSubcommand::Expiry(options) => expiry::compare(&options),
-        BenchSubcommand::InboxService(options) => inbox::service::run(&options),
-        BenchSubcommand::Languages(options) => languages::compare(&options),
-        BenchSubcommand::Cluster(options) => cluster::compare(&options),
-        BenchSubcommand::MultiBroker(options) => multi_broker::measure(&options),
+fn main() -> Result<()> {
+    mq_testkit::programs::allow_all();
+    match Benchmark::parse() {
+        Benchmark::Apache(options) => apache::compare(&options),
+        Benchmark::Cold(options) => cold::measure(&options),
+        Benchmark::Txn(options) => txn::compare(&options),
+        Benchmark::TxnService(options) => txn::service::run(&options),
+        Benchmark::Inbox(options) => inbox::compare(&options),
+        Benchmark::Expiry(options) => expiry::compare(&options),
+        Benchmark::InboxService(options) => inbox::service::run(&options),
+        Benchmark::Languages(options) => languages::compare(&options),
+        Benchmark::Cluster(options) => cluster::compare(&options),
+        Benchmark::MultiBroker(options) => multi_broker::measure(&options),
     }
 }

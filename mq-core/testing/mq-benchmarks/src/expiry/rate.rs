@@ -6,9 +6,9 @@ use mq_bench::statistics::alternating_order;
 
 use super::database::InboxDatabase;
 use super::{ExpiryBench, RETENTION_MS};
-use crate::bench::inbox::run_and_read_metric;
-use crate::bench::txn::case::DatabaseEngine;
-use crate::bench::txn::deployment::DeployedDatabase;
+use crate::inbox::run_and_read_metric;
+use crate::txn::case::DatabaseEngine;
+use crate::txn::deployment::DeployedDatabase;
 
 /// The cleaner stops with the load, so it is always a round behind. With 100, even the fastest one would leave more rows.
 const DUE_ROWS_PER_100_MESSAGES: i64 = 110;

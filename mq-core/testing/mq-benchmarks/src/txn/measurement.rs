@@ -21,7 +21,7 @@ use super::TxnBenchOptions;
 use super::case::{DatabaseEngine, PublishMode, TxnCase, Workload};
 use super::deployment::{DeployedBroker, DeployedDatabase};
 use super::pacer::CommittedOrder;
-use crate::bench::servers::directory;
+use crate::servers::directory;
 
 /// Each run has a range of this many order ids.
 const ORDERS_PER_RUN: u64 = 1 << 32;
@@ -178,7 +178,7 @@ fn service_program(mode: PublishMode, directory: &Path) -> Result<Command> {
         return Ok(command);
     }
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["bench", "txn-service"]);
+    command.arg("txn-service");
     Ok(command)
 }
 

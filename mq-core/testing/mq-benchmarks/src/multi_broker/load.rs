@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer, Verdict};
 
 use super::TOPIC;
-use crate::bench::scenarios::LOAD;
-use crate::bench::txn::pacer::OrderPacer;
+use crate::scenarios::LOAD;
+use crate::txn::pacer::OrderPacer;
 
 const PRODUCER_GROUP: &str = "bench-producers";
 const WORKERS: u32 = 64;
