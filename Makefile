@@ -12,7 +12,7 @@ ARGS ?=
 
 # Installs the missing programs with apt-get, or lists them.
 require := .ci/require
-clients := mq-core/testing/mq-lab/clients
+clients := mq-core/testing/mq-compatibility/clients
 shop_web := seckill-demo/web
 console_web := mq-core/client/mq-console/web
 

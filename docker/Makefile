@@ -74,7 +74,7 @@ $(target)/helm/installed: chart-test/environment.yaml
 test-kubernetes: $(target)/kubernetes/installed $(if $(MQ),,static)
 	@$(require) containerd runc cni-plugins curl initdb nft ip nsenter jq openssl pgrep strip
 	$(MAKE) -C .. servers
-	$(MAKE) -C ../mq-core/testing/mq-lab/clients grpc-java
+	$(MAKE) -C ../mq-core/testing/mq-compatibility/clients grpc-java
 	chart-test/run $(or $(MQ),$(target)/static/mq) $(ARGS)
 
 $(target)/kubernetes/installed: chart-test/environment.yaml

@@ -4,7 +4,7 @@ root := ../../../..
 target := $(root)/target
 require := $(root)/.ci/require
 maven := mvn --quiet --batch-mode
-clients := $(root)/mq-core/testing/mq-lab/clients
+clients := $(root)/mq-core/testing/mq-compatibility/clients
 
 .PHONY: apache cluster languages multi-broker txn drivers
 

@@ -1,6 +1,6 @@
 //! Runs Apache RocketMQ's own broker on free ports of loopback and with a store directory that the test chooses,
 //! alone or inside its gRPC proxy. Dropping it kills it with SIGKILL.
-//! `make -C mq-core/testing/mq-lab/clients apache` fetches the jars.
+//! `make -C mq-core/testing/mq-compatibility/clients apache` fetches the jars.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -224,7 +224,7 @@ fn write_file(options: &ApacheOptions, name: &str, text: &str) -> Result<PathBuf
 fn server_jvm(options: &ApacheOptions, package: &str, main_class: &str) -> Result<Command> {
     let jars = workspace().join("target").join(package).join("lib");
     if !jars.is_dir() {
-        bail!("{} is not there: `make -C mq-core/testing/mq-lab/clients apache` fetches it", jars.display());
+        bail!("{} is not there: `make -C mq-core/testing/mq-compatibility/clients apache` fetches it", jars.display());
     }
     let directory = &options.directory;
     std::fs::create_dir_all(directory.join("conf"))?;

@@ -2,7 +2,7 @@
 //! We read them as Apache RocketMQ 5.5 does.
 //!
 //! Apache's own classes write `../spellings/headers.jsonl` and `../spellings/bodies.jsonl` in
-//! `make -C mq-core/testing/mq-lab/clients spellings`.
+//! `make -C mq-core/testing/mq-compatibility/clients spellings`.
 //!
 //! The first lines contain a sample of each request, `{"34":{...}}`. Each other line describes `fields` that Apache reads
 //! alike, identified by request and path. `read` maps a spelling to the value that Apache reads. `refused` lists the

@@ -17,6 +17,7 @@ pub mod apache;
 pub mod network;
 mod observation;
 pub mod senders;
+pub mod site;
 pub mod soak;
 
 use std::fmt;
@@ -31,6 +32,9 @@ use mq_test_support::BlockingFrameClient;
 use mq_testkit::child::LoggedChild;
 use mq_testkit::cluster::create_topics;
 pub use mq_testkit::process::SMALL_FILES;
+
+/// No half message is parked, however long its producer is unreachable.
+pub const QUICK_CHECKS: &str = "transactionTimeOut=500\ntransactionCheckInterval=500\ntransactionCheckMax=1000\n";
 use mq_testkit::process::{START_TIMEOUT, free_ports, is_ready_in, mq_binary};
 use mq_testkit::security::{TestSecurity, UserTarget, security_options};
 use rustix::process::Signal;

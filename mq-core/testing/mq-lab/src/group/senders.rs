@@ -165,7 +165,11 @@ impl JavaProducerProcess {
 
     fn spawn(jar: &str, arguments: &[String], home: &Path) -> Result<Self> {
         let path = workspace().join(jar);
-        ensure!(path.is_file(), "{} is not there: `make -C mq-core/testing/mq-lab/clients` builds it", path.display());
+        ensure!(
+            path.is_file(),
+            "{} is not there: `make -C mq-core/testing/mq-compatibility/clients` builds it",
+            path.display()
+        );
         let mut java = java::client(home);
         java.arg("-cp").arg(path).arg("checkback.Failover").args(arguments);
         java.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(home.join("java.log"))?);

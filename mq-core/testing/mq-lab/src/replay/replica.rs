@@ -61,7 +61,7 @@ fn java_client(harness: &ReplayHarness, runtime: &Runtime, namesrv: &str, home: 
     runtime.block_on(create_topics(namesrv, &[topic], 1))?;
     let jar = workspace().join("target/java-clients/java-clients.jar");
     if !jar.is_file() {
-        bail!("{} is not there: `make -C mq-core/testing/mq-lab/clients java` builds it", jar.display());
+        bail!("{} is not there: `make -C mq-core/testing/mq-compatibility/clients java` builds it", jar.display());
     }
     let output = java::client(home)
         .arg("-cp")

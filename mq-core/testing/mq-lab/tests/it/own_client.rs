@@ -52,7 +52,7 @@ struct BrokerFixture {
 impl BrokerFixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
-        let mut mq = MqProcess::new(directory.path(), super::SHORT_TIMES).unwrap();
+        let mut mq = MqProcess::new(directory.path(), mq_lab::SHORT_TIMES).unwrap();
         mq.start().unwrap();
         Self { namesrv: mq.name_server.to_string(), _mq: mq, _directory: directory }
     }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(directory: &TempDir, failpoint: &str) -> MqProcess {
-    let mut mq = MqProcess::new(directory.path(), crate::SHORT_TIMES).unwrap();
+    let mut mq = MqProcess::new(directory.path(), mq_lab::SHORT_TIMES).unwrap();
     mq.with_environment(&[("FAILPOINTS", &format!("{failpoint}=1*panic"))]);
     mq.start().unwrap();
     mq

@@ -124,6 +124,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     (LAB, &[SUPPORT, "mq-protocol", "mq-grpc-api", "mq-net", "mq-client", "mq-admin", "mq-bench", "txn-sdk", TESTKIT]),
+    (COMPATIBILITY, &[]),
     (BENCHMARKS, &[SUPPORT, "mq-protocol", "mq-client", "mq-admin", "mq-bench", "txn-sdk", TESTKIT, LAB]),
 ];
 
@@ -133,8 +134,9 @@ const SUPPORT: &str = "mq-test-support";
 const EMBEDDED: &str = "mq-embedded";
 /// The test kit has real processes and databases. Only tests and lab crates may depend on it.
 const TESTKIT: &str = "mq-testkit";
-/// The system tests may use every crate.
+/// The system tests and the compatibility tests may use every crate.
 const LAB: &str = "mq-lab";
+const COMPATIBILITY: &str = "mq-compatibility";
 const BENCHMARKS: &str = "mq-benchmarks";
 
 /// Dependencies of tests that intentionally point the other way: the tests of both clients use a broker in their process, and
@@ -206,7 +208,7 @@ fn violations(edges: impl Iterator<Item = DependencyEdge>, members: &BTreeSet<St
             // Tests may use any lower crate and the test kit.
             DependencyKind::Development => {
                 ![SUPPORT, EMBEDDED, TESTKIT].contains(&edge.to.as_str())
-                    && edge.from != LAB
+                    && ![LAB, COMPATIBILITY].contains(&edge.from.as_str())
                     && !allowed(&allowed_edges, edge)
                     && !allowed(&test_edges, edge)
             }

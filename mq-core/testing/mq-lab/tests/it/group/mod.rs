@@ -1,8 +1,6 @@
-//! Replica groups as real processes: random faults, outages as clients see them, state through changes of the master,
-//! and a rolling restart.
+//! Replica groups as real processes: random faults, state through changes of the master, and the guide that sets one up.
 
-pub(crate) mod clients;
-pub(crate) mod operations_guide;
+mod operations_guide;
 mod state;
 
 use std::time::Duration;

@@ -22,7 +22,7 @@ use super::database::{DatabaseLocation, LedgerDatabase, wait_for_writer};
 use super::outbox::{self, OutboxServices};
 use super::service::{self, CONSUMER_GROUP, HALF_MESSAGE_GROUP, OUTAGE, POISONED_ENTRY, PublishMode, ServiceRole};
 use super::{TOPIC, timers, topic};
-use crate::group::clients::QUICK_CHECKS;
+use mq_lab::group::QUICK_CHECKS;
 
 pub(super) const FIRST_QUEUES: u32 = 4;
 const MORE_QUEUES: u32 = 7;
@@ -85,7 +85,7 @@ impl Deployment {
         let jar = workspace().join(JAR);
         ensure!(
             jar.is_file(),
-            "{} is not there: `make -C mq-core/testing/mq-lab/clients java` builds it",
+            "{} is not there: `make -C mq-core/testing/mq-compatibility/clients java` builds it",
             jar.display()
         );
         options.settings.extend(QUICK_CHECKS.lines().map(String::from));

@@ -13,7 +13,7 @@ use super::deployment::{FIRST_QUEUES, ServiceProcess};
 use super::outbox::OutboxServices;
 use super::service::{self, OUTBOX_GROUP, PARTITIONS, ServiceRole};
 use super::{TOPIC, open_group, settled_differences, topic};
-use crate::group::clients::QUICK_CHECKS;
+use mq_lab::group::QUICK_CHECKS;
 
 /// Each running shard commits this many transactions after each fault.
 const TRANSACTIONS: usize = 50;
