@@ -13,7 +13,7 @@ use mq_broker::BrokerConfig;
 use mq_client::SecurityOptions;
 use mq_net::{Listener, SignalPolicy};
 use tokio_util::sync::CancellationToken;
-use txn_relay::{ConfiguredDatabase, read_config, serve_http, start_relay};
+use txn_commands::{ConfiguredDatabase, read_config, serve_http, start_relay};
 use txn_sdk::{DEFAULT_GROUP, RelayDatabaseOptions, RelayOptions, TxnRelay};
 
 use crate::admin::CommonOptions;

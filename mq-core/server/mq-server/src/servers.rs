@@ -13,7 +13,7 @@ use mq_grpc::{GrpcServer, name_server_handler};
 use mq_namesrv::{ControllerConfig, NameServer, NamesrvConfig};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-use txn_relay::ConfiguredDatabase;
+use txn_commands::ConfiguredDatabase;
 
 use crate::arguments::{BrokerOptions, NamesrvOptions, UpOptions};
 use crate::broker_ports::{BrokerPorts, reachable_at};

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use mq_client::UnixMillis;
 use serde_json::json;
-use txn_relay::{Comparison, ComparisonRequest, ConfiguredDatabase, Difference};
+use txn_commands::{Comparison, ComparisonRequest, ConfiguredDatabase, Difference};
 use txn_sdk::{DEFAULT_GROUP, OutboxEntry, OutboxSequence, OutboxTable, PublishMode, RelayDatabaseOptions, migrations};
 
 use super::{CommonOptions, OutputTable, parse_time, timestamp};
@@ -312,7 +312,7 @@ async fn compare(arguments: &CompareArguments) -> Result<OutputTable> {
         until: *until,
         ignore_removed: ignore_removed.clone(),
     };
-    let compared = txn_relay::compare(&common.connect().await?, &request).await;
+    let compared = txn_commands::compare(&common.connect().await?, &request).await;
     let Comparison { differences, notes, reliability } = compared.map_err(with_credentials_hint)?;
     let mut table = OutputTable::new(&["finding", "at", "transaction", "topic", "keys"])
         .times(&["at"])

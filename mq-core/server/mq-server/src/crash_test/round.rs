@@ -13,7 +13,7 @@ use mq_protocol::body::PoppedMessageQuery;
 use mq_protocol::topic;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
-use txn_relay::start_relay;
+use txn_commands::start_relay;
 use txn_sdk::{RelayOptions, TxnRelay};
 
 use super::CrashTestOptions;

@@ -59,12 +59,12 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "mq-bench",
             "mq-console",
             "txn-sdk",
-            "txn-relay",
+            "txn-commands",
             EMBEDDED,
         ],
     ),
     ("txn-sdk", &["mq-protocol", "mq-auth", "mq-process", "mq-client"]),
-    ("txn-relay", &["mq-protocol", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
+    ("txn-commands", &["mq-protocol", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("conformance", &[]),
     ("shop-platform", &["mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("shop-simulators", &["mq-net", "shop-platform"]),
@@ -340,7 +340,7 @@ fn broker_crates_know_no_database() {
         "--all-features --package mq-grpc --package mq-namesrv --package mq-embedded --package mq-console --package mq-bench",
     );
     assert!(packages.iter().any(|package| package[0] == "mq-store"));
-    for database in ["txn-sdk", "txn-relay", "sqlx-core", "sea-orm", "libsqlite3-sys"] {
+    for database in ["txn-sdk", "txn-commands", "sqlx-core", "sea-orm", "libsqlite3-sys"] {
         assert!(packages.iter().all(|package| package[0] != database), "a crate of the broker needs {database}");
     }
 }
