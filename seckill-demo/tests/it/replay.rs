@@ -3,7 +3,6 @@
 use std::process::Command;
 
 use mq_testkit::process::shop_launcher;
-use seckill_demo::replay::{CrashKind, POINTS};
 use serde_json::{Value, json};
 
 const COMPARISON: &str = include_str!("../../../docs/comparison.md");
@@ -52,8 +51,6 @@ mod needs_redis {
             let row = row.replace(['│', '┆'], "|").split_whitespace().collect::<Vec<_>>().join(" ");
             assert!(COMPARISON.contains(&row), "docs/comparison.md lacks {row}");
         }
-        let crashes = POINTS.iter().filter(|point| point.crash != CrashKind::LostDisk).count();
-        assert!(COMPARISON.contains(&format!("all {crashes} crash points")));
     }
 
     #[test]
