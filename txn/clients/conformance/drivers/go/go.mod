@@ -6,6 +6,7 @@ require (
 	checkback.example/checkback v0.0.0
 	entgo.io/ent v0.14.6
 	github.com/jackc/pgx/v5 v5.8.0
+	github.com/mattn/go-sqlite3 v1.14.55
 	github.com/pressly/goose/v3 v3.26.0
 	github.com/uptrace/bun/driver/pgdriver v1.3.0
 	github.com/zeromicro/go-zero v1.10.3

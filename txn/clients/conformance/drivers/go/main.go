@@ -1,4 +1,4 @@
-// The Go driver of the relay's crash table. It reads lines `COMMAND KEY ARGUMENT...`, runs each in its own goroutine,
+// The Go driver of the conformance suite. It reads lines `COMMAND KEY ARGUMENT...`, runs each in its own goroutine,
 // and prints `KEY done`, `KEY error ...` or `KEY stopped`.
 package main
 

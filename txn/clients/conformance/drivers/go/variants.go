@@ -17,6 +17,7 @@ import (
 	"checkback.example/checkback/example/databaseurl"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/mattn/go-sqlite3"
 	"github.com/uptrace/bun/driver/pgdriver"
 )
 
@@ -72,7 +73,13 @@ func open(url string) (db database, err error) {
 		address, query, _ := strings.Cut(url, "?")
 		url = address + "?default_query_exec_mode=simple_protocol&" + query
 	}
-	if db.sqlDB, db.dialect, err = databaseurl.Open(url); err != nil {
+	if path, isSQLite := strings.CutPrefix(url, "sqlite:///"); isSQLite {
+		db.dialect = checkback.SQLite
+		db.sqlDB, err = sql.Open("sqlite3", path+"?_txlock=immediate&_sync=FULL")
+	} else {
+		db.sqlDB, db.dialect, err = databaseurl.Open(url)
+	}
+	if err != nil {
 		return db, err
 	}
 	if *variant == "bun" {

@@ -1,4 +1,4 @@
-"""Runs the relay's table of cases with the Python package. It reads `COMMAND KEY [WORD...]` lines from stdin."""
+"""Runs the conformance suite's cases with the Python package. It reads `COMMAND KEY [WORD...]` lines from stdin."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""The variants `sqlalchemy`, on psycopg or PyMySQL, `sqlalchemy-pg8000`, and `sqlalchemy-async`, on asyncpg."""
+"""The variants `sqlalchemy`, on psycopg, PyMySQL or sqlite3, `sqlalchemy-pg8000`, and `sqlalchemy-async`, on asyncpg."""
 
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -49,6 +49,8 @@ class SqlAlchemyDatabase(Database):
         self.begin = self.session.begin
 
     def create_engine(self, url):
+        if url.drivername == "sqlite":
+            return create_engine(url)
         if url.drivername.startswith("postgres"):
             return create_engine(url.set(drivername="postgresql+psycopg"), connect_args=PSYCOPG_OPTIONS, **POOL)
         return create_engine(url.set(drivername="mysql+pymysql"), connect_args={"ssl_disabled": True}, **POOL)

@@ -11,6 +11,7 @@ use mq_testkit::database_proxy::ConnectionCutPoint;
 use mq_testkit::service::{ServiceProcess, Variant};
 
 use self::CaseTermination::{Done, Error, Killed, LostCommitResponse, Resumed, Unspecified};
+use super::database::Engine;
 use super::deployment::{Deployment, TOPIC};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +96,7 @@ impl TableRound {
             // With sea-orm, `publish_in` compiles only with a transaction.
             cases.retain(|case| case.command != "no-transaction");
         }
-        if deployment.database.kind != DatabaseKind::Postgres {
+        if deployment.database.engine != Engine::Server(DatabaseKind::Postgres) {
             // On MySQL a failed statement leaves the transaction intact.
             cases.retain(|case| case.command != "swallowed-error");
         }
@@ -128,7 +129,7 @@ impl TableRound {
     /// Resumes the cases that do not wait for the kill.
     pub(super) async fn finish(&self, deployment: &Deployment, service: &mut ServiceProcess) {
         assert_eq!(service.run("resume", self.open_key()).await, "done", "{}", self.open_key());
-        let proxy = &deployment.database.proxy;
+        let proxy = deployment.database.proxy();
         for case in self.cases.iter().filter(|case| case.ending == LostCommitResponse) {
             proxy.arm(ConnectionCutPoint::AfterCommit);
             let response = service.run("resume", &case.key).await;

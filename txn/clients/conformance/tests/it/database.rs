@@ -1,4 +1,4 @@
-//! A service's database on PostgreSQL or MySQL, with the business tables of the drivers.
+//! A service's database on SQLite or on a server, with the business tables of the drivers.
 
 use std::ops::Range;
 use std::process::Command;
@@ -7,11 +7,25 @@ use mq_test_support::{equal, eventually};
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
 use mq_testkit::database_proxy::CuttingProxy;
 use mq_testkit::process::mq_binary;
-use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
+use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
+use tempfile::TempDir;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Engine {
+    Sqlite,
+    Server(DatabaseKind),
+}
+
+impl From<DatabaseKind> for Engine {
+    fn from(kind: DatabaseKind) -> Self {
+        Self::Server(kind)
+    }
+}
 
 pub(super) enum AnyPool {
     Postgres(PgPool),
     MySql(MySqlPool),
+    Sqlite(SqlitePool),
 }
 
 impl AnyPool {
@@ -27,26 +41,43 @@ impl AnyPool {
         let executed = match self {
             Self::Postgres(pool) => statement.execute(pool).await.map(drop),
             Self::MySql(pool) => statement.execute(pool).await.map(drop),
+            Self::Sqlite(pool) => statement.execute(pool).await.map(drop),
         };
         executed.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 }
 
+/// How services reach their database.
+enum ServiceAccess {
+    Proxy(CuttingProxy),
+    File { url: String, _directory: TempDir },
+}
+
 pub(super) struct ServiceDatabase {
-    pub(super) kind: DatabaseKind,
+    pub(super) engine: Engine,
     pub(super) name: String,
     /// Relays connect to the server's socket.
     pub(super) url: String,
-    /// Services connect through the proxy.
-    pub(super) proxy: CuttingProxy,
+    access: ServiceAccess,
     pool: AnyPool,
 }
 
 impl ServiceDatabase {
-    /// Creates it on the server that the tests of a run share.
-    pub(super) async fn create(kind: DatabaseKind) -> Self {
+    /// Creates it in a file, or on the server that the tests of a run share.
+    pub(super) async fn create(engine: impl Into<Engine>) -> Self {
+        let Engine::Server(kind) = engine.into() else { return Self::create_file().await };
         let server = SharedDatabaseServer::get(kind, &[]).unwrap();
         Self::create_at(kind, |name| server.url(name)).await
+    }
+
+    async fn create_file() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("shop.db").display().to_string();
+        let url = format!("sqlite://{path}");
+        let pool = AnyPool::Sqlite(SqlitePool::connect_lazy(&format!("{url}?mode=rwc")).unwrap());
+        // The drivers take SQLAlchemy's form, in which an absolute path follows three slashes.
+        let access = ServiceAccess::File { url: format!("sqlite:///{path}"), _directory: directory };
+        Self { engine: Engine::Sqlite, name: "main".to_owned(), url, access, pool }.with_business_tables().await
     }
 
     /// `url_of` returns the URL of one of the server's databases, or of its default one.
@@ -61,22 +92,45 @@ impl ServiceDatabase {
     ) -> Self {
         AnyPool::open(kind, &url_of(None)).execute(&format!("CREATE DATABASE {name}")).await;
         let url = url_of(Some(&name));
-        let database = Self::open(kind, name, url).await;
-        database.execute("CREATE TABLE orders (order_key VARCHAR(100) PRIMARY KEY)").await;
+        Self::open(kind, name, url).await.with_business_tables().await
+    }
+
+    async fn with_business_tables(self) -> Self {
+        self.execute("CREATE TABLE orders (order_key VARCHAR(100) PRIMARY KEY)").await;
         // It has no unique key, so that a repeated effect is visible.
-        database.execute("CREATE TABLE effects (order_key VARCHAR(100) NOT NULL)").await;
-        database
+        self.execute("CREATE TABLE effects (order_key VARCHAR(100) NOT NULL)").await;
+        self
     }
 
     /// Uses a database that exists, for example on a replica.
     pub(super) async fn open(kind: DatabaseKind, name: String, url: String) -> Self {
-        let proxy = CuttingProxy::start(&url).unwrap();
-        Self { kind, name, pool: AnyPool::open(kind, &url), url, proxy }
+        let access = ServiceAccess::Proxy(CuttingProxy::start(&url).unwrap());
+        Self { engine: kind.into(), name, pool: AnyPool::open(kind, &url), url, access }
+    }
+
+    pub(super) fn service_url(&self) -> &str {
+        match &self.access {
+            ServiceAccess::Proxy(proxy) => &proxy.url,
+            ServiceAccess::File { url, .. } => url,
+        }
+    }
+
+    /// Returns the proxy through which services reach the server.
+    pub(super) fn proxy(&self) -> &CuttingProxy {
+        let ServiceAccess::Proxy(proxy) = &self.access else { panic!("SQLite has no proxy") };
+        proxy
+    }
+
+    /// Gives later services another proxy, and returns the present one.
+    pub(super) fn replace_proxy(&mut self, proxy: CuttingProxy) -> CuttingProxy {
+        let replaced = std::mem::replace(&mut self.access, ServiceAccess::Proxy(proxy));
+        let ServiceAccess::Proxy(proxy) = replaced else { panic!("SQLite has no proxy") };
+        proxy
     }
 
     /// Creates the `checkback_*` tables as a migration does, without a relay.
     pub(super) async fn create_tables(&self) {
-        self.execute(&schema(self.kind, &[])).await;
+        self.execute(&schema(self.engine, &[])).await;
     }
 
     pub(super) async fn execute(&self, sql: &str) {
@@ -88,13 +142,16 @@ impl ServiceDatabase {
         match &self.pool {
             AnyPool::Postgres(pool) => sqlx::query_scalar(sql).fetch_all(pool).await.unwrap(),
             AnyPool::MySql(pool) => sqlx::query_scalar(sql).fetch_all(pool).await.unwrap(),
+            AnyPool::Sqlite(pool) => sqlx::query_scalar(sql).fetch_all(pool).await.unwrap(),
         }
     }
 
     /// Returns the message keys of each row of the outbox, oldest first.
     pub(super) async fn outbox_keys(&self) -> Vec<String> {
-        let sql = match self.kind {
-            DatabaseKind::Postgres => "SELECT COALESCE(message_keys, '') FROM checkback_outbox ORDER BY seq",
+        let sql = match self.engine {
+            Engine::Server(DatabaseKind::Postgres) => {
+                "SELECT COALESCE(message_keys, '') FROM checkback_outbox ORDER BY seq"
+            }
             _ => "SELECT CAST(COALESCE(message_keys, '') AS CHAR) FROM checkback_outbox ORDER BY seq",
         };
         self.texts(sql).await
@@ -122,8 +179,12 @@ impl ServiceDatabase {
 }
 
 /// Returns what `mq outbox schema` prints.
-pub(super) fn schema(kind: DatabaseKind, flags: &[&str]) -> String {
-    let engine = if kind == DatabaseKind::Postgres { "postgres" } else { "mysql" };
+pub(super) fn schema(engine: impl Into<Engine>, flags: &[&str]) -> String {
+    let engine = match engine.into() {
+        Engine::Sqlite => "sqlite",
+        Engine::Server(DatabaseKind::Postgres) => "postgres",
+        Engine::Server(DatabaseKind::MariaDb | DatabaseKind::MySql) => "mysql",
+    };
     let mut command = Command::new(mq_binary().unwrap());
     let output = command.args(["outbox", "schema", engine]).args(flags).output().unwrap();
     assert!(output.status.success(), "{output:?}");

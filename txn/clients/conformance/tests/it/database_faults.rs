@@ -45,7 +45,7 @@ async fn consumer_replaces_silent_connections(variant: Variant, kind: DatabaseKi
     deployment.send(Message::new(TOPIC, "1").property("test", "stop")).await;
     assert_eq!(service.responses("1", 1).await, ["stopped"]);
 
-    database.proxy.silence_open_connections();
+    database.proxy().silence_open_connections();
     service.send("resume", "1");
     assert_consumed(&deployment, 200..220, database).await;
     eventually("the interrupted message has its effect", async || equal(database.effects().await.len(), 41)).await;
@@ -77,7 +77,7 @@ async fn consumer_follows_a_switchover(variant: Variant, kind: DatabaseKind) {
     let _service = deployment.consumer(variant, "consume").await;
     assert_consumed(&deployment, 100..120, old).await;
 
-    old.proxy.redirect(Some(&new.url)).unwrap();
+    old.proxy().redirect(Some(&new.url)).unwrap();
     if kind == DatabaseKind::Postgres {
         old.execute("ALTER SYSTEM SET default_transaction_read_only = on").await;
         old.execute("SELECT pg_reload_conf()").await;
@@ -94,7 +94,7 @@ async fn member_has_queues_only_while_it_reaches_the_database(variant: Variant, 
     let _first = deployment.consumer(variant, "consume ordered=true timeout=20").await;
     assert_consumed(&deployment, 100..140, &deployment.database).await;
     let second_proxy = CuttingProxy::start(&deployment.database.url).unwrap();
-    let first_proxy = std::mem::replace(&mut deployment.database.proxy, second_proxy);
+    let first_proxy = deployment.database.replace_proxy(second_proxy);
     let mut second = deployment.consumer(variant, "consume ordered=true").await;
 
     first_proxy.redirect(None).unwrap();

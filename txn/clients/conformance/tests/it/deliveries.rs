@@ -6,7 +6,7 @@ use mq_test_support::{equal, eventually};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::service::Variant;
 
-use super::database::{AnyPool, ServiceDatabase, schema};
+use super::database::{AnyPool, Engine, ServiceDatabase, schema};
 use super::deployment::{CONSUMER_GROUP, Deployment, POINTS_TOPIC, TOPIC};
 use super::{in_each_language, on_postgres, test_rows};
 
@@ -23,9 +23,11 @@ const HANDLER_ERRORS: [&str; 4] = [
 
 in_each_language!(only_the_bad_message_of_a_batch_fails:
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
-    python_django(PYTHON_DJANGO, MySql),
+    python_django_on_mysql(PYTHON_DJANGO, MySql),
     rust_on_postgres(RUST, Postgres),
     rust_on_mysql(RUST, MySql),
+    go_on_sqlite(GO_SQL, Sqlite),
+    python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
 );
 on_postgres!(ordered_batch_waits_at_its_bad_message);
 test_rows!(message_is_not_acknowledged_if_its_handler_breaks_the_transaction:
@@ -37,6 +39,9 @@ test_rows!(message_is_not_acknowledged_if_its_handler_breaks_the_transaction:
     python_on_mysql(PYTHON_SQLALCHEMY, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
     rust_on_postgres(RUST, Postgres, &[super::FAILING_QUERY]),
     rust_on_mysql(RUST, MySql, &["ROLLBACK"]),
+    // After a ROLLBACK, SQLite commits each statement of a `*sql.Tx` by itself, and `database/sql` cannot prevent that.
+    go_on_sqlite(GO_SQL, Sqlite, &["ROLLBACK"]),
+    python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
 );
 // These variants keep their connections. The driver for psycopg opens one for each transaction.
 test_rows!(schema_that_a_handler_leaves_on_its_session_repeats_no_effect:
@@ -48,17 +53,17 @@ test_rows!(schema_that_a_handler_leaves_on_its_session_repeats_no_effect:
     python_on_mysql(PYTHON_SQLALCHEMY, MySql),
 );
 test_rows!(message_is_not_acknowledged_with_a_part_of_its_effect:
-    spring(SPRING_JDBC, MySql),
-    go(GO_SQL, MySql),
-    python(PYTHON_DJANGO, MySql),
+    spring_on_mysql(SPRING_JDBC, MySql),
+    go_on_mysql(GO_SQL, MySql),
+    python_on_mysql(PYTHON_DJANGO, MySql),
 );
 in_each_language!(handler_that_hangs_holds_neither_its_locks_nor_its_worker: python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres));
 test_rows!(pooled_connection_keeps_no_timeout_of_the_inbox:
-    spring_jdbc(SPRING_JDBC, MySql),
-    spring_jpa(SPRING_JPA, MySql),
-    go(GO_SQL, MySql),
-    python_sqlalchemy(PYTHON_SQLALCHEMY, MySql),
-    python_django(PYTHON_DJANGO, MySql),
+    spring_jdbc_on_mysql(SPRING_JDBC, MySql),
+    spring_jpa_on_mysql(SPRING_JPA, MySql),
+    go_on_mysql(GO_SQL, MySql),
+    python_sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
+    python_django_on_mysql(PYTHON_DJANGO, MySql),
 );
 on_postgres!(messages_behind_a_slow_handler_go_to_another_consumer);
 on_postgres!(slow_topic_does_not_starve_a_quick_one);
@@ -69,8 +74,8 @@ test_rows!(shard_that_is_down_does_not_slow_the_other:
     python(PYTHON_SQLALCHEMY, Postgres),
 );
 
-async fn start(kind: DatabaseKind) -> Deployment {
-    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+async fn start(engine: impl Into<Engine>) -> Deployment {
+    let deployment = Deployment::start(ServiceDatabase::create(engine).await, "").await;
     deployment.database.create_tables().await;
     deployment.forbid_retries().await;
     deployment
@@ -85,8 +90,8 @@ async fn send_in_a_row(deployment: &Deployment, count: usize, special: usize, te
     }
 }
 
-async fn only_the_bad_message_of_a_batch_fails(variant: Variant, kind: DatabaseKind) {
-    let deployment = start(kind).await;
+async fn only_the_bad_message_of_a_batch_fails(variant: Variant, engine: impl Into<Engine>) {
+    let deployment = start(engine).await;
     // The second call sends a duplicate of the first two messages.
     send_in_a_row(&deployment, 2, 5, "fail").await;
     send_in_a_row(&deployment, 20, 5, "fail").await;
@@ -126,10 +131,10 @@ async fn ordered_batch_waits_at_its_bad_message(variant: Variant, kind: Database
 /// After its effect, each handler runs one of the statements, swallows its error, and reports success.
 async fn message_is_not_acknowledged_if_its_handler_breaks_the_transaction(
     variant: Variant,
-    kind: DatabaseKind,
+    engine: impl Into<Engine>,
     statements: &[&'static str],
 ) {
-    let deployment = start(kind).await;
+    let deployment = start(engine).await;
     for (number, statement) in statements.iter().enumerate() {
         deployment.send(Message::new(TOPIC, number.to_string()).property("finally", *statement)).await;
     }

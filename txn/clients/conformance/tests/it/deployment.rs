@@ -142,7 +142,7 @@ impl Deployment {
 
     pub(super) fn options(&self) -> ServiceOptions<'_> {
         let Self { database, brokers, environment, .. } = self;
-        ServiceOptions { database: &database.proxy.url, group: GROUP, brokers, environment }
+        ServiceOptions { database: database.service_url(), group: GROUP, brokers, environment }
     }
 
     /// Prepares a relay that creates its tables, and does not start it.

@@ -17,8 +17,8 @@ test_rows!(framework_publishes_only_in_a_committed_transaction:
     go_zero_on_mysql(GO_SQL, MySql, "go-zero"),
 );
 test_rows!(go_publish_without_a_transaction_fails_with_advice_that_works:
-    sql(GO_SQL, MySql, 1),
-    gorm(GO_GORM, MySql, 2),
+    sql_on_mysql(GO_SQL, MySql, 1),
+    gorm_on_mysql(GO_GORM, MySql, 2),
     gorm_prepared(GO_GORM_PREPARED, Postgres, 2),
 );
 test_rows!(gorm_hook_publishes_only_with_its_row:

@@ -11,7 +11,7 @@ use mq_testkit::database_proxy::ConnectionCutPoint;
 use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
 use mq_testkit::service::Variant;
 
-use super::database::ServiceDatabase;
+use super::database::{Engine, ServiceDatabase};
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::{in_each_language, in_each_variant, on_postgres};
 
@@ -24,11 +24,23 @@ in_each_variant!(repeated_delivery_changes_the_database_once:
     python_django_on_mysql(PYTHON_DJANGO, MySql),
     python_django_on_mariadb(PYTHON_DJANGO, MariaDb),
     python_pg8000(Variant { name: "sqlalchemy-pg8000", ..PYTHON_SQLALCHEMY }, Postgres),
+    go_on_sqlite(GO_SQL, Sqlite),
+    python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+    python_django_on_sqlite(PYTHON_DJANGO, Sqlite),
 );
-in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it);
-on_postgres!(delay_does_not_count_as_age);
+in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it:
+    go_on_sqlite(GO_SQL, Sqlite),
+    python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+);
+on_postgres!(delay_does_not_count_as_age:
+    go_on_sqlite(GO_SQL, Sqlite),
+    python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+);
 on_postgres!(confirmation_does_not_scan_a_small_inbox);
-in_each_language!(message_has_the_row_of_the_contract);
+in_each_language!(message_has_the_row_of_the_contract:
+    go_on_sqlite(GO_SQL, Sqlite),
+    python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+);
 in_each_language!(explain_shows_the_row_in_a_cluster_with_users);
 in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage:
     go_gorm(GO_GORM_PREPARED, Postgres),
@@ -41,8 +53,8 @@ crate::test_rows!(new_group_starts_at_the_oldest_message:
     python(PYTHON_PSYCOPG, Postgres),
 );
 
-async fn repeated_delivery_changes_the_database_once(variant: Variant, kind: DatabaseKind) {
-    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+async fn repeated_delivery_changes_the_database_once(variant: Variant, engine: impl Into<Engine>) {
+    let deployment = Deployment::start(ServiceDatabase::create(engine).await, "").await;
     let _relay = deployment.start_relay();
     let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("commit", "order-1").await, "done");
@@ -64,8 +76,11 @@ async fn repeated_delivery_changes_the_database_once(variant: Variant, kind: Dat
     assert_eq!(effects, ["order-1", "order-2"]);
 }
 
-async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(variant: Variant, kind: DatabaseKind) {
-    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(
+    variant: Variant,
+    engine: impl Into<Engine>,
+) {
+    let deployment = Deployment::start(ServiceDatabase::create(engine).await, "").await;
     let _relay = deployment.start_relay();
     let database = &deployment.database;
     database.execute(&format!("INSERT INTO checkback_inbox_horizon VALUES ({SUBSCRIPTION_ID}, 2000, 0)")).await;
@@ -85,8 +100,8 @@ async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(var
     assert_eq!(service.responses("allowed", 1).await, ["handled"]);
 }
 
-async fn delay_does_not_count_as_age(variant: Variant, kind: DatabaseKind) {
-    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+async fn delay_does_not_count_as_age(variant: Variant, engine: impl Into<Engine>) {
+    let deployment = Deployment::start(ServiceDatabase::create(engine).await, "").await;
     let _relay = deployment.start_relay();
     let database = &deployment.database;
     database.execute(&format!("INSERT INTO checkback_inbox_horizon VALUES ({SUBSCRIPTION_ID}, 2000, 0)")).await;
@@ -130,8 +145,8 @@ async fn confirmation_does_not_scan_a_small_inbox(variant: Variant, kind: Databa
     assert!(scans < MESSAGES / 2, "{scans} scans for {MESSAGES} messages");
 }
 
-async fn message_has_the_row_of_the_contract(variant: Variant, kind: DatabaseKind) {
-    let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
+async fn message_has_the_row_of_the_contract(variant: Variant, engine: impl Into<Engine>) {
+    let deployment = Deployment::start(ServiceDatabase::create(engine).await, "").await;
     let _relay = deployment.start_relay();
     let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
@@ -145,8 +160,8 @@ async fn message_has_the_row_of_the_contract(variant: Variant, kind: DatabaseKin
     deployment.send(message.property("x-acme-span", "2").born_at(UnixMillis(2000))).await;
     assert_eq!(service.responses("order-1", 2).await, ["handled", "duplicate"]);
 
-    let query = match kind {
-        DatabaseKind::Postgres => {
+    let query = match deployment.database.engine {
+        Engine::Server(DatabaseKind::Postgres) => {
             "SELECT encode(row_key, 'hex') FROM checkback_inbox WHERE born_ms = 2000 AND message_id IS NULL"
         }
         _ => "SELECT LOWER(HEX(row_key)) FROM checkback_inbox WHERE born_ms = 2000 AND message_id IS NULL",
@@ -185,10 +200,10 @@ async fn only_a_bad_message_becomes_a_dead_letter_in_an_outage(variant: Variant,
     // The second service pools a connection that will be stale. The first one loses a connection in a commit.
     assert_eq!(second.run("commit", &orders[0]).await, "done");
     deployment.wait_for_message(TOPIC, &orders[0]).await;
-    database.proxy.arm(ConnectionCutPoint::AfterCommit);
+    database.proxy().arm(ConnectionCutPoint::AfterCommit);
     assert_eq!(first.run("consume", CONSUMER_GROUP).await, "done");
     first.responses(&orders[0], 1).await;
-    assert!(!database.proxy.is_armed());
+    assert!(!database.proxy().is_armed());
 
     server.stop().unwrap();
     // This body is too long for the table `effects`, so its handler always fails.

@@ -65,7 +65,7 @@ async fn first_try_succeeds_behind_pgpool_with_a_lagging_standby(variant: Varian
     let _relay = deployment.start_relay();
     let pgpool = Pgpool::start(&primary, &standby).unwrap();
     let url = pgpool.url(&database.name);
-    database.proxy.redirect(Some(&url)).unwrap();
+    database.proxy().redirect(Some(&url)).unwrap();
     let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
 

@@ -16,7 +16,7 @@ async fn new_identity(arguments: &[&str]) -> Output {
 }
 
 fn jdbc_url(database: &ServiceDatabase, scheme: &str, name: &str) -> String {
-    let url = Url::parse(&database.proxy.url).unwrap();
+    let url = Url::parse(&database.proxy().url).unwrap();
     format!("jdbc:{scheme}://127.0.0.1:{}/{name}?user={}&tcpKeepAlive=true", url.port().unwrap(), url.username())
 }
 

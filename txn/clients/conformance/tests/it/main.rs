@@ -33,11 +33,16 @@ mod tools;
 mod two_shards;
 
 /// Makes a module `$claim` with one test for each row, which calls the function `$claim` with the row's arguments.
+///
+/// The name of a row on MySQL or MariaDB says so, because the gate leaves those out.
 macro_rules! test_rows {
     ($claim:ident: $($row:ident($($argument:expr),+)),+ $(,)?) => {
         mod $claim {
             use mq_testkit::database::DatabaseKind::*;
             use mq_testkit::service::*;
+
+            #[allow(unused_imports, reason = "not every claim has rows on SQLite")]
+            use crate::database::Engine::Sqlite;
 
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "needs a database server and the services in other languages"]

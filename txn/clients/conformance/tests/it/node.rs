@@ -37,7 +37,7 @@ impl NodeShop {
     fn node(&self, program: &str) -> Command {
         let mut node = Command::new("node");
         node.arg(workspace().join("target/contract-node").join(program));
-        node.env("DATABASE_URL", &self.deployment.database.proxy.url);
+        node.env("DATABASE_URL", &self.deployment.database.proxy().url);
         node.env("CHECKBACK_BROKER", &self.deployment.brokers);
         node
     }

@@ -86,7 +86,7 @@ async fn djangos_tests_publish_and_consume_on_a_server(variant: Variant, kind: D
 test_rows!(misuse_is_rejected_with_advice:
     psycopg(PYTHON_PSYCOPG, Postgres),
     psycopg_async(PYTHON_PSYCOPG_ASYNC, Postgres),
-    sqlalchemy(PYTHON_SQLALCHEMY, MySql),
+    sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
     sqlalchemy_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
     django(PYTHON_DJANGO, Postgres),
 );

@@ -12,17 +12,17 @@ use super::deployment::{Deployment, TOPIC};
 use super::{on_postgres, test_rows};
 
 test_rows!(new_primary_gets_the_messages_that_its_old_one_committed_alone:
-    spring(SPRING_JDBC, MariaDb),
-    go(GO_SQL, MariaDb),
-    python(PYTHON_SQLALCHEMY, MariaDb),
-    rust(RUST, MariaDb),
+    spring_on_mariadb(SPRING_JDBC, MariaDb),
+    go_on_mariadb(GO_SQL, MariaDb),
+    python_on_mariadb(PYTHON_SQLALCHEMY, MariaDb),
+    rust_on_mariadb(RUST, MariaDb),
 );
 on_postgres!(promoted_standby_gets_the_message_whose_wait_was_cancelled: rust(RUST, Postgres));
 test_rows!(conflict_of_group_replication_uses_no_attempt:
-    spring(SPRING_JDBC, MySql),
-    go(GO_SQL, MySql),
-    python(PYTHON_SQLALCHEMY, MySql),
-    rust(RUST, MySql),
+    spring_on_mysql(SPRING_JDBC, MySql),
+    go_on_mysql(GO_SQL, MySql),
+    python_on_mysql(PYTHON_SQLALCHEMY, MySql),
+    rust_on_mysql(RUST, MySql),
 );
 
 /// Returns a consumer whose handler of the message `0` has stopped inside its transaction.
@@ -69,7 +69,7 @@ async fn new_primary_gets_the_messages_that_its_old_one_committed_alone(variant:
     primary.kill().unwrap();
     let new = ServiceDatabase::open(kind, old.name.clone(), replica.url(Some(&old.name))).await;
     assert_eq!(new.effects().await, [""; 0]);
-    old.proxy.redirect(Some(&new.url)).unwrap();
+    old.proxy().redirect(Some(&new.url)).unwrap();
     new.wait_for_effects(0..5).await;
 }
 
@@ -94,7 +94,7 @@ async fn promoted_standby_gets_the_message_whose_wait_was_cancelled(variant: Var
     AnyPool::open(kind, &standby.url(None)).execute("SELECT pg_promote(true, 120)").await;
     let new = ServiceDatabase::open(kind, old.name.clone(), standby.url(Some(&old.name))).await;
     assert_eq!(new.effects().await, [""; 0]);
-    old.proxy.redirect(Some(&new.url)).unwrap();
+    old.proxy().redirect(Some(&new.url)).unwrap();
     new.wait_for_effects(0..1).await;
 }
 

@@ -32,6 +32,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
 
+use super::database::Engine;
 use super::deployment::{Deployment, GROUP, TOPIC};
 
 const NAME_SERVER_VARIABLE: &str = "DRIVER_NAME_SERVER";
@@ -49,11 +50,11 @@ type CaseOptions<'a> = HashMap<&'a str, &'a str>;
 pub(super) fn command(deployment: &Deployment, variant: Variant) -> Command {
     let database = &deployment.database;
     // The proxy has to read the statements.
-    let query = if database.kind == DatabaseKind::Postgres { "" } else { "?ssl-mode=disabled" };
+    let query = if database.engine == Engine::Server(DatabaseKind::Postgres) { "" } else { "?ssl-mode=disabled" };
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", "rust_driver::child", "--nocapture"]).envs(deployment.environment.clone());
     command.env(NAME_SERVER_VARIABLE, &deployment.name_server).env(DATABASE_VARIABLE, &database.url);
-    command.env(PROXY_VARIABLE, format!("{}{query}", database.proxy.url)).env(VARIANT_VARIABLE, variant.name);
+    command.env(PROXY_VARIABLE, format!("{}{query}", database.proxy().url)).env(VARIANT_VARIABLE, variant.name);
     command
 }
 

@@ -23,7 +23,7 @@ impl TwoShards {
         let second = ServiceDatabase::create(kind).await;
         deployment.database.create_tables().await;
         second.create_tables().await;
-        let proxies = format!("{} {}", deployment.database.proxy.url, second.proxy.url);
+        let proxies = format!("{} {}", deployment.database.proxy().url, second.proxy().url);
         deployment.environment.push(("DRIVER_SHARDS", proxies));
         Self { deployment, second }
     }
@@ -53,9 +53,9 @@ fn assert_error(response: &str, text: &str) {
 }
 
 test_rows!(our_rows_commit_in_the_shard_of_the_business_rows:
-    behind_three_wrappers(Variant { name: "jdbc,shardingsphere,wrapped", ..SPRING_JDBC }, MySql),
-    spring_jdbc(SPRING_JDBC_SHARDINGSPHERE, MySql),
-    spring_jpa(SPRING_JPA_SHARDINGSPHERE, MySql),
+    behind_three_wrappers_on_mysql(Variant { name: "jdbc,shardingsphere,wrapped", ..SPRING_JDBC }, MySql),
+    spring_jdbc_on_mysql(SPRING_JDBC_SHARDINGSPHERE, MySql),
+    spring_jpa_on_mysql(SPRING_JPA_SHARDINGSPHERE, MySql),
 );
 
 async fn our_rows_commit_in_the_shard_of_the_business_rows(variant: Variant, kind: DatabaseKind) {
@@ -63,9 +63,9 @@ async fn our_rows_commit_in_the_shard_of_the_business_rows(variant: Variant, kin
     let mut service = shards.deployment.driver(variant).await;
     assert_eq!(service.run("commit", "kept-0").await, "done");
     assert_eq!(service.run("publish order=account", "kept-1").await, "done");
-    shards.second.proxy.arm(BeforeCommit);
+    shards.second.proxy().arm(BeforeCommit);
     assert_error(&service.run("commit", "lost-1").await, "");
-    assert!(!shards.second.proxy.is_armed());
+    assert!(!shards.second.proxy().is_armed());
     shards.assert_orders_and_outbox_rows(["kept-0", "kept-1"]).await;
 
     let _relay = shards.start_relay();
@@ -73,17 +73,17 @@ async fn our_rows_commit_in_the_shard_of_the_business_rows(variant: Variant, kin
     for key in ["kept-0", "kept-1"] {
         service.responses(key, 2).await;
     }
-    shards.second.proxy.arm(BeforeCommit);
+    shards.second.proxy().arm(BeforeCommit);
     shards.deployment.send(Message::new(TOPIC, "retried-1")).await;
     service.responses("retried-1", 1).await;
-    assert!(!shards.second.proxy.is_armed());
+    assert!(!shards.second.proxy().is_armed());
     assert_eq!(shards.second.effects().await, ["kept-1", "retried-1"]);
     assert_eq!(shards.texts("SELECT CAST(COUNT(*) AS CHAR) FROM checkback_inbox").await, [["1"], ["2"]]);
 }
 
 test_rows!(publish_without_one_clear_shard_is_rejected:
-    spring_jdbc(SPRING_JDBC_SHARDINGSPHERE, MySql),
-    spring_jpa(SPRING_JPA_SHARDINGSPHERE, MySql),
+    spring_jdbc_on_mysql(SPRING_JDBC_SHARDINGSPHERE, MySql),
+    spring_jpa_on_mysql(SPRING_JPA_SHARDINGSPHERE, MySql),
 );
 
 async fn publish_without_one_clear_shard_is_rejected(variant: Variant, kind: DatabaseKind) {
@@ -104,8 +104,8 @@ async fn publish_without_one_clear_shard_is_rejected(variant: Variant, kind: Dat
 }
 
 test_rows!(handler_cannot_write_to_a_second_shard:
-    spring_jdbc(SPRING_JDBC_SHARDINGSPHERE, MySql),
-    spring_jpa(SPRING_JPA_SHARDINGSPHERE, MySql),
+    spring_jdbc_on_mysql(SPRING_JDBC_SHARDINGSPHERE, MySql),
+    spring_jpa_on_mysql(SPRING_JPA_SHARDINGSPHERE, MySql),
 );
 
 async fn handler_cannot_write_to_a_second_shard(variant: Variant, kind: DatabaseKind) {
@@ -125,7 +125,7 @@ async fn handler_cannot_write_to_a_second_shard(variant: Variant, kind: Database
     assert_eq!(shards.texts("SELECT CAST(COUNT(*) AS CHAR) FROM effects").await, [["0"], ["0"]]);
 }
 
-test_rows!(several_connections_to_a_shard_are_rejected: spring_jdbc(SPRING_JDBC_SHARDINGSPHERE, MySql));
+test_rows!(several_connections_to_a_shard_are_rejected: spring_jdbc_on_mysql(SPRING_JDBC_SHARDINGSPHERE, MySql));
 
 async fn several_connections_to_a_shard_are_rejected(variant: Variant, kind: DatabaseKind) {
     let mut shards = TwoShards::start(kind).await;

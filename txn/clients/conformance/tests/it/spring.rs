@@ -26,7 +26,7 @@ test_rows!(deferred_statements_of_mybatis_come_before_a_message:
     mysql_on_boot_3(Variant { name: "mybatis,batch,boot3", ..SPRING_MYBATIS }, MySql),
 );
 test_rows!(publish_without_an_open_transaction_is_rejected:
-    jdbc(SPRING_JDBC, MySql),
+    jdbc_on_mysql(SPRING_JDBC, MySql),
     jpa(SPRING_JPA, Postgres),
     jpa_on_boot_3(SPRING_3_JPA, Postgres),
 );

@@ -7,7 +7,7 @@ use mq_testkit::database::DatabaseKind;
 use mq_testkit::service::Variant;
 
 use super::crash_table::{BOTH, Outcomes, assert_settles};
-use super::database::{ServiceDatabase, schema};
+use super::database::{Engine, ServiceDatabase, schema};
 use super::deployment::Deployment;
 use super::test_rows;
 
@@ -53,10 +53,13 @@ test_rows!(helper_reports_committed_messages_without_a_broker:
     python_django(PYTHON_DJANGO, Postgres),
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
     python_on_mysql(PYTHON_SQLALCHEMY, MySql),
+    go_on_sqlite(GO_SQL, Sqlite),
+    python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+    python_django_on_sqlite(PYTHON_DJANGO, Sqlite),
 );
 
-async fn helper_reports_committed_messages_without_a_broker(variant: Variant, kind: DatabaseKind) {
-    let deployment = Deployment::prepare(ServiceDatabase::create(kind).await, "");
+async fn helper_reports_committed_messages_without_a_broker(variant: Variant, engine: impl Into<Engine>) {
+    let deployment = Deployment::prepare(ServiceDatabase::create(engine).await, "");
     deployment.database.create_tables().await;
     let mut service = deployment.driver(variant).await;
     assert_eq!(service.run("record", "order").await, "published order-1,order-3");

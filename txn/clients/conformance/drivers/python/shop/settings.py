@@ -10,7 +10,7 @@ pymysql.install_as_MySQLdb()
 BACKENDS = {
     "postgres": ("postgresql", {"sslmode": "disable"}),
     "mysql": ("mysql", {"ssl_disabled": True}),
-    "sqlite": ("sqlite3", {}),
+    "sqlite": ("sqlite3", {"transaction_mode": "IMMEDIATE"}),
 }
 
 
