@@ -95,11 +95,11 @@ func (d *database[T]) check(ctx context.Context) (*serverStatus, error) {
 	var status serverStatus
 	err := d.transact(ctx, TxOptions{}, func(tx *transaction[T]) (err error) {
 		// This matches no row, but needs the table and a writable server.
-		if _, err := tx.exec("retain", parameters{"row_key": []byte{}, "born_ms": 0}); err != nil {
+		if _, err := tx.exec(sqlRetain, parameters{"row_key": []byte{}, "born_ms": 0}); err != nil {
 			return err
 		}
 		result := ErrNotDurable
-		if err := tx.query("durable", nil, func(Row) error { result = nil; return nil }); err != nil || result != nil {
+		if err := tx.query(sqlDurable, nil, func(Row) error { result = nil; return nil }); err != nil || result != nil {
 			return cmp.Or(err, result)
 		}
 		status, err = tx.status()
@@ -114,11 +114,11 @@ func (d *database[T]) check(ctx context.Context) (*serverStatus, error) {
 
 func (d *database[T]) findSchema(tx *transaction[T]) error {
 	var schema string
-	for _, name := range []string{"only_schema", "default_role", "default_path", "schema"} {
+	for _, id := range []statementID{sqlOnlySchema, sqlDefaultRole, sqlDefaultPath, sqlSchema} {
 		if schema != "" {
 			break
 		}
-		if err := tx.query(name, nil, func(row Row) error { return row.Scan(&schema) }); err != nil {
+		if err := tx.query(id, nil, func(row Row) error { return row.Scan(&schema) }); err != nil {
 			return err
 		}
 	}
@@ -139,7 +139,7 @@ func (d *database[T]) commit(ctx context.Context, rows []inboxRow, effect func(c
 			return commitResult{}, err
 		}
 	}
-	end, _ := bind(d.dialect, "", "end")
+	end, _ := bind(d.dialect, "", sqlEnd)
 	for retries := 0; ; retries++ {
 		var isDuplicate bool
 		err := d.transact(ctx, TxOptions{Isolation: d.config.Isolation, AfterEnd: end}, func(tx *transaction[T]) (err error) {
@@ -163,10 +163,10 @@ func (d *database[T]) commit(ctx context.Context, rows []inboxRow, effect func(c
 func (d *database[T]) confirm(ctx context.Context, rows []inboxRow, commits []commitResult) (map[string]bool, error) {
 	keys := map[string]bool{}
 	err := d.transact(ctx, TxOptions{}, func(tx *transaction[T]) error {
-		if _, err := tx.exec("prefer_index"); err != nil {
+		if _, err := tx.exec(sqlPreferIndex); err != nil {
 			return err
 		}
-		err := tx.query("select", parametersOf(rows), func(row Row) error {
+		err := tx.query(sqlSelect, parametersOf(rows), func(row Row) error {
 			var key []byte
 			err := row.Scan(&key)
 			keys[string(key)] = true
@@ -254,12 +254,12 @@ func (d *database[T]) await(ctx context.Context, result <-chan error) error {
 
 // insert returns true if the only row is a duplicate.
 func (tx *transaction[T]) insert(rows []inboxRow, timeout time.Duration) (isDuplicate bool, err error) {
-	if _, err := tx.exec("begin", parameters{"timeout_ms": timeout.Milliseconds()}); err != nil {
+	if _, err := tx.exec(sqlBegin, parameters{"timeout_ms": timeout.Milliseconds()}); err != nil {
 		return false, err
 	}
 	values := parametersOf(rows)
 	tx.isInserting.Store(true)
-	inserted, err := tx.exec("insert", values...)
+	inserted, err := tx.exec(sqlInsert, values...)
 	tx.isInserting.Store(err != nil)
 	switch {
 	case err != nil:
@@ -270,7 +270,7 @@ func (tx *transaction[T]) insert(rows []inboxRow, timeout time.Duration) (isDupl
 	case len(rows) > 1:
 		return false, errDuplicateInBatch
 	}
-	_, err = tx.exec("retain", values...)
+	_, err = tx.exec(sqlRetain, values...)
 	return true, err
 }
 
@@ -279,7 +279,7 @@ func (tx *transaction[T]) requireRemembered(rows []inboxRow) error {
 	if time.Since(time.UnixMilli(oldest.bornMs)) < recentAge {
 		return nil
 	}
-	return tx.query("horizon", parametersOf([]inboxRow{oldest}), func(row Row) error {
+	return tx.query(sqlHorizon, parametersOf([]inboxRow{oldest}), func(row Row) error {
 		var horizonMs int64
 		if err := row.Scan(&horizonMs); err != nil {
 			return err
@@ -291,7 +291,7 @@ func (tx *transaction[T]) requireRemembered(rows []inboxRow) error {
 }
 
 func (tx *transaction[T]) runHandler(rows []inboxRow, effect func(context.Context, T) error, timeout time.Duration) error {
-	if _, err := tx.exec("guard"); err != nil {
+	if _, err := tx.exec(sqlGuard); err != nil {
 		return err
 	}
 	if !tx.expiry.Reset(timeout + stepTimeout) {
@@ -307,7 +307,7 @@ func (tx *transaction[T]) runHandler(rows []inboxRow, effect func(context.Contex
 	if err != nil {
 		return err
 	}
-	released, err := tx.exec("release", parametersOf(rows)...)
+	released, err := tx.exec(sqlRelease, parametersOf(rows)...)
 	if err != nil || (tx.dialect != PostgreSQL && released != int64(len(rows))) {
 		return errors.Join(errEndedEarly, err)
 	}
@@ -317,7 +317,7 @@ func (tx *transaction[T]) runHandler(rows []inboxRow, effect func(context.Contex
 // status fails unless the server is a primary whose synchronous standbys are connected.
 func (tx *transaction[T]) status() (serverStatus, error) {
 	status := serverStatus{readAt: time.Now()}
-	err := tx.query("status", nil, func(row Row) error {
+	err := tx.query(sqlStatus, nil, func(row Row) error {
 		var isPrimary, written, replicated sql.NullInt64
 		switch err := row.Scan(&isPrimary, &status.epoch, &written, &replicated); {
 		case err != nil:
@@ -334,16 +334,17 @@ func (tx *transaction[T]) status() (serverStatus, error) {
 	return status, err
 }
 
-func (tx *transaction[T]) exec(name string, rows ...parameters) (int64, error) {
-	text, arguments := bind(tx.dialect, tx.schema, name, rows...)
+// exec changes no row, and query returns none, if the dialect's file says `none` for the statement.
+func (tx *transaction[T]) exec(id statementID, rows ...parameters) (int64, error) {
+	text, arguments := bind(tx.dialect, tx.schema, id, rows...)
 	if text == "" {
 		return 0, nil
 	}
 	return tx.adapter.Exec(tx.ctx, text, arguments...)
 }
 
-func (tx *transaction[T]) query(name string, rows []parameters, each func(Row) error) error {
-	text, arguments := bind(tx.dialect, tx.schema, name, rows...)
+func (tx *transaction[T]) query(id statementID, rows []parameters, each func(Row) error) error {
+	text, arguments := bind(tx.dialect, tx.schema, id, rows...)
 	if text == "" {
 		return nil
 	}

@@ -1,22 +1,15 @@
-// The inbox's statements, which the libraries of all languages share.
+// Binds the values of the inbox's statements, with the placeholders of each dialect.
 
 package checkback
 
 import (
-	"embed"
 	"fmt"
 	"regexp"
 	"strings"
 	"sync"
 )
 
-// `make -C txn/clients/go generate` copies these files from the Rust SDK, because a module cannot embed a link.
-//
-//go:embed statements/*.sql
-var statementFiles embed.FS
-
 var (
-	commentLine  = regexp.MustCompile(`(?m)^--.*`)
 	repeatedPart = regexp.MustCompile(`\{.*\}`)
 	parameter    = regexp.MustCompile(`\$[a-z_]+`)
 )
@@ -28,7 +21,7 @@ type parameters map[string]any
 
 type statementKey struct {
 	dialect Dialect
-	name    string
+	id      statementID
 	rows    int
 }
 
@@ -43,27 +36,28 @@ type statement struct {
 var statements sync.Map
 
 // bind returns a statement of the dialect's file with its arguments. schema is quoted.
-func bind(dialect Dialect, schema, name string, rows ...parameters) (string, []any) {
-	key := statementKey{dialect, name, len(rows)}
+func bind(dialect Dialect, schema string, id statementID, rows ...parameters) (string, []any) {
+	key := statementKey{dialect, id, len(rows)}
 	cached, ok := statements.Load(key)
 	if !ok {
-		cached, _ = statements.LoadOrStore(key, parseStatement(key))
+		cached, _ = statements.LoadOrStore(key, expandStatement(key))
 	}
 	found := cached.(statement)
 	arguments := make([]any, 0, len(rows)*len(found.names))
 	for _, row := range rows {
 		for _, name := range found.names {
-			arguments = append(arguments, row[name])
+			value, ok := row[name]
+			if !ok {
+				panic(fmt.Sprintf("checkback: the statement %s needs the value %s", statementNames[id], name))
+			}
+			arguments = append(arguments, value)
 		}
 	}
 	return strings.ReplaceAll(found.text, schemaMark, schema), arguments
 }
 
-func parseStatement(key statementKey) statement {
-	file, _ := statementFiles.ReadFile("statements/" + string(key.dialect) + ".sql") // The dialect was validated.
-	_, text, _ := strings.Cut(string(file), "-- name: "+key.name+"\n")
-	text, _, _ = strings.Cut(text, "-- name: ")
-	text = strings.TrimSpace(commentLine.ReplaceAllString(text, ""))
+func expandStatement(key statementKey) statement {
+	text := statementTexts[key.dialect][key.id] // The dialect was validated.
 	// The name of the schema is filled in later, because it may look like a parameter.
 	text = strings.ReplaceAll(text, "$schema", schemaMark)
 	var names []string

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use crate::database::{
-    DatabaseError, Engine, Query, SdkPool, SqlExecutor, SqlTransaction, SqlTransactionPurpose, require_durable,
+    DatabaseError, Engine, Query, SdkPool, SqlExecutor, SqlTransaction, SqlTransactionPurpose, Statement,
+    require_durable,
 };
 use crate::migrations::{self, Migration};
 
@@ -32,24 +33,24 @@ pub(crate) async fn is_current(pool: &SdkPool) -> Result<bool, DatabaseError> {
 
 /// Fails on a logical subscriber of PostgreSQL that receives the SDK's tables. It accepts writes, but is no primary for them.
 pub(crate) async fn require_no_subscription(tx: &mut dyn SqlExecutor) -> Result<(), DatabaseError> {
-    let Some(row) = Query::new("select_subscription").run(tx).await?.rows.pop() else { return Ok(()) };
+    let Some(row) = Query::new(Statement::SelectSubscription).run(tx).await?.rows.pop() else { return Ok(()) };
     Err(DatabaseError::Subscriber(row.text("name")?))
 }
 
 /// Fails if a policy of PostgreSQL may hide rows of the SDK's tables from this user.
 pub(crate) async fn require_no_row_security(tx: &mut dyn SqlExecutor) -> Result<(), DatabaseError> {
-    let Some(row) = Query::new("select_row_security").run(tx).await?.rows.pop() else { return Ok(()) };
+    let Some(row) = Query::new(Statement::SelectRowSecurity).run(tx).await?.rows.pop() else { return Ok(()) };
     Err(DatabaseError::RowSecurity(row.text("name")?))
 }
 
 async fn migrate(pool: SdkPool, mut tx: SqlTransaction) -> Result<(), DatabaseError> {
-    let lock = Query::new("lock_migrations").bind("seconds", LOCK_TIMEOUT.as_secs() as i64);
+    let lock = Query::new(Statement::LockMigrations).bind("seconds", LOCK_TIMEOUT.as_secs() as i64);
     if lock.run(&mut tx).await?.number("is_locked")? != Some(1) {
         return Err(DatabaseError::SchemaLocked(LOCK_TIMEOUT));
     }
     let applied = apply_pending(&pool, &mut tx).await;
     // MySQL's lock outlasts the transaction.
-    Query::new("unlock_migrations").run(&mut tx).await?;
+    Query::new(Statement::UnlockMigrations).run(&mut tx).await?;
     applied?;
     Ok(tx.commit().await?)
 }
@@ -80,7 +81,7 @@ async fn pending_migrations(pool: &SdkPool, tx: &mut dyn SqlExecutor) -> Result<
     if !pool.find_tables(tx).await? {
         return Ok(migrations::ALL);
     }
-    let version = Query::new("select_version").run(tx).await?.number("version")?;
+    let version = Query::new(Statement::SelectVersion).run(tx).await?.number("version")?;
     let version = version.and_then(|version| usize::try_from(version).ok()).unwrap_or_default();
     Ok(migrations::ALL.get(version..).unwrap_or_default())
 }

@@ -1,4 +1,5 @@
 -- The inbox's statements on MySQL and MariaDB. docs/reference/sql-contract.md says when each one runs.
+-- Each file names every statement once. The word `none` in place of the SQL says that this database does not need it.
 -- `$schema` is the result of `schema`, and any other `$name` is a parameter. A part in braces is repeated for each message,
 -- with commas between.
 
@@ -56,3 +57,18 @@ SET SESSION wait_timeout = CAST(COALESCE(@checkback_wait_timeout, @@wait_timeout
 
 -- name: select
 SELECT row_key FROM $schema.checkback_inbox WHERE born_ms >= 0 AND row_key IN ({$row_key})
+
+-- name: only_schema
+none
+
+-- name: default_role
+none
+
+-- name: default_path
+none
+
+-- name: guard
+none
+
+-- name: prefer_index
+none

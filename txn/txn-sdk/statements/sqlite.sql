@@ -1,4 +1,5 @@
 -- The inbox's statements on SQLite, which has no replicas and no timeouts. docs/reference/sql-contract.md says when each one runs.
+-- Each file names every statement once. The word `none` in place of the SQL says that this database does not need it.
 -- `$name` is a parameter. A part in braces is repeated for each message, with commas between.
 
 -- name: durable
@@ -21,3 +22,30 @@ UPDATE checkback_inbox SET born_ms = -born_ms WHERE born_ms < 0 AND row_key IN (
 
 -- name: select
 SELECT row_key FROM checkback_inbox WHERE born_ms >= 0 AND row_key IN ({$row_key})
+
+-- name: only_schema
+none
+
+-- name: default_role
+none
+
+-- name: default_path
+none
+
+-- name: schema
+none
+
+-- name: status
+none
+
+-- name: begin
+none
+
+-- name: guard
+none
+
+-- name: end
+none
+
+-- name: prefer_index
+none

@@ -1,4 +1,5 @@
 -- The inbox's statements on PostgreSQL. docs/reference/sql-contract.md says when each one runs.
+-- Each file names every statement once. The word `none` in place of the SQL says that this database does not need it.
 -- `$schema` is the result of `schema`, and any other `$name` is a parameter. A part in braces is repeated for each message,
 -- with commas between.
 -- Without NO LOAD BALANCE, Pgpool-II may send a query to a standby that lags.
@@ -66,3 +67,6 @@ CLOSE checkback_handler
 
 -- name: select
 /*NO LOAD BALANCE*/ SELECT row_key FROM $schema.checkback_inbox WHERE row_key IN ({$row_key})
+
+-- name: end
+none

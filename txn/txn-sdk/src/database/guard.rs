@@ -12,6 +12,7 @@ use tokio::{runtime::Handle, sync::OwnedSemaphorePermit, time::timeout};
 
 use super::{
     DatabaseError, Engine, OpenTransaction, Query, Session, SqlCommitError, SqlExecutor, SqlFuture, SqlOutput,
+    Statement,
     driver::{DriverConnection, with_driver},
     endpoint::{AcquiredConnection, DatabaseEndpoint},
 };
@@ -100,8 +101,8 @@ impl ConnectionGuard {
         self.call(limit, |driver| driver.as_dyn().send(requests)).await
     }
 
-    pub(super) async fn begin(&mut self, statement: &str) -> Result<(), DatabaseError> {
-        let script = self.engine().statement(statement).expect("each database has this statement");
+    pub(super) async fn begin(&mut self, statement: Statement) -> Result<(), DatabaseError> {
+        let script = self.engine().sql(statement).expect("the caller has chosen a statement of this engine");
         self.call(RESPONSE_TIMEOUT, |driver| driver.as_dyn().begin_level(Some(script))).await?;
         self.has_begun = true;
         Ok(())
@@ -111,13 +112,13 @@ impl ConnectionGuard {
     pub(super) async fn set_server_timeout(&mut self, limit: Duration) -> Result<(), DatabaseError> {
         self.has_server_timeout = true;
         self.statement_timeout = self.statement_timeout.max(limit + RESPONSE_TIMEOUT);
-        let query = Query::new("begin").bind("timeout_ms", limit.as_millis() as i64);
+        let query = Query::new(Statement::Begin).bind("timeout_ms", limit.as_millis() as i64);
         self.run_within(RESPONSE_TIMEOUT, query).await.map(drop)
     }
 
     /// Fails if the connection is lost or the server is read-only. It needs a connection without a transaction.
     pub(super) async fn require_writable(&mut self) -> Result<(), DatabaseError> {
-        match self.run_within(RESPONSE_TIMEOUT, Query::new("select_writable")).await?.number("is_writable")? {
+        match self.run_within(RESPONSE_TIMEOUT, Query::new(Statement::SelectWritable)).await?.number("is_writable")? {
             Some(1) => Ok(()),
             Some(_) => Err(self.session.discard_as_read_only()),
             None => Err(DatabaseError::out_of_sync()),
@@ -150,7 +151,7 @@ impl ConnectionGuard {
         self.driver().as_dyn().queue_rollback();
         if depth != 1 {
             // A begin that has failed halfway is not counted.
-            self.run_within(RESPONSE_TIMEOUT, Query::new("rollback")).await?;
+            self.run_within(RESPONSE_TIMEOUT, Query::new(Statement::Rollback)).await?;
         }
         if is_sqlite {
             return self.call(RESPONSE_TIMEOUT, |driver| driver.as_dyn().finish_queued()).await;
@@ -170,7 +171,7 @@ impl ConnectionGuard {
 
     /// Releases the connection. Unless it is broken, its transaction must have ended.
     pub(super) async fn release(&mut self) {
-        if self.has_server_timeout && self.run_within(RESPONSE_TIMEOUT, Query::new("end")).await.is_err() {
+        if self.has_server_timeout && self.run_within(RESPONSE_TIMEOUT, Query::new(Statement::End)).await.is_err() {
             self.is_broken = true;
         }
         let Some(mut connection) = self.connection.take() else { return };

@@ -1,5 +1,7 @@
 //! The isolation levels that a handler may ask for.
 
+use super::Statement;
+
 /// The isolation level of a handler's transaction. See [`Inbox::isolation`](crate::Inbox::isolation).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IsolationLevel {
@@ -12,11 +14,11 @@ pub enum IsolationLevel {
 }
 
 impl IsolationLevel {
-    pub(super) fn begin_statement(self) -> &'static str {
+    pub(super) fn begin_statement(self) -> Statement {
         match self {
-            Self::ReadCommitted => "begin_read_committed",
-            Self::RepeatableRead => "begin_repeatable_read",
-            Self::Serializable => "begin_serializable",
+            Self::ReadCommitted => Statement::BeginReadCommitted,
+            Self::RepeatableRead => Statement::BeginRepeatableRead,
+            Self::Serializable => Statement::BeginSerializable,
         }
     }
 }

@@ -3,6 +3,7 @@
 
 mod driver;
 mod endpoint;
+mod engine;
 mod error;
 mod guard;
 mod isolation;
@@ -14,6 +15,7 @@ mod sdk_pool;
 #[cfg(feature = "sea-orm")]
 mod sea_orm;
 mod setup;
+mod statement_file;
 mod statements;
 mod user_transaction;
 
@@ -26,6 +28,7 @@ use futures_util::{TryFutureExt, future::BoxFuture};
 
 pub(crate) use self::driver::{DriverPool, SqlRow};
 pub(crate) use self::endpoint::{ConnectionLimit, Session};
+pub(crate) use self::engine::Engine;
 pub use self::error::DatabaseError;
 pub(crate) use self::error::{SqlCommitError, SqlErrorCode};
 pub(crate) use self::guard::ConnectionGuard;
@@ -36,7 +39,7 @@ pub(crate) use self::sdk_pool::{SdkPool, SqlTransactionPurpose};
 #[cfg(feature = "sea-orm")]
 pub use self::sea_orm::SeaOrmTransaction;
 pub(crate) use self::setup::{durability_error, require_durable};
-pub(crate) use self::statements::Engine;
+pub(crate) use self::statements::Statement;
 pub(crate) use self::user_transaction::{CallerTransaction, UserTransaction};
 
 /// A database for the SDK's marker and inbox rows: `sqlx::{SqlitePool, MySqlPool, PgPool}`, or

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use super::{DatabaseError, Engine, SqlFuture, SqlRow};
+use super::{DatabaseError, Engine, SqlFuture, SqlRow, Statement};
 
 /// The most items of a list in one request. Requests have 64, 32 … 1 items, so a connection keeps few statements prepared.
 const MAX_BATCH_ITEMS: usize = 64;
@@ -113,23 +113,38 @@ pub(super) struct SqlRequest<'v> {
     pub(super) values: Option<Vec<SqlValue<'v>>>,
 }
 
+/// Where the text of a query comes from.
+#[derive(Clone, Copy, Debug)]
+enum SqlSource {
+    Statement(Statement),
+    /// The text of a migration, which is in no file of statements.
+    Migration(&'static str),
+}
+
 /// A [statement](super::statements) with its values. On a database that does not need it, it returns no rows.
 #[must_use]
 pub struct Query<'v> {
-    pub(crate) name: &'static str,
-    /// The text of a migration, which is in no file of statements.
-    migration: Option<&'static str>,
+    source: SqlSource,
     values: Vec<(&'static str, SqlValue<'v>)>,
     pub(super) schema: Option<Arc<str>>,
 }
 
 impl<'v> Query<'v> {
-    pub(crate) fn new(name: &'static str) -> Self {
-        Self { name, migration: None, values: Vec::new(), schema: None }
+    pub(crate) fn new(statement: Statement) -> Self {
+        Self { source: SqlSource::Statement(statement), values: Vec::new(), schema: None }
     }
 
     pub(crate) fn migration(sql: &'static str) -> Self {
-        Self { migration: Some(sql), ..Self::new("migration") }
+        Self { source: SqlSource::Migration(sql), values: Vec::new(), schema: None }
+    }
+
+    /// Returns `None` for a migration.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn statement(&self) -> Option<Statement> {
+        match self.source {
+            SqlSource::Statement(statement) => Some(statement),
+            SqlSource::Migration(_) => None,
+        }
     }
 
     pub(crate) fn bind(mut self, name: &'static str, value: impl Into<SqlValue<'v>>) -> Self {
@@ -147,13 +162,16 @@ impl<'v> Query<'v> {
     }
 
     fn text(&self, engine: Engine) -> Option<&'static str> {
-        self.migration.or_else(|| engine.statement(self.name))
+        match self.source {
+            SqlSource::Statement(statement) => engine.sql(statement),
+            SqlSource::Migration(sql) => Some(sql),
+        }
     }
 
     /// Returns the requests in their order. An empty list in braces needs none.
     pub(super) fn requests(&self, engine: Engine) -> Vec<SqlRequest<'v>> {
         let Some(text) = self.text(engine) else { return Vec::new() };
-        if self.migration.is_some() || text.ends_with(';') {
+        if matches!(self.source, SqlSource::Migration(_)) || text.ends_with(';') {
             return vec![SqlRequest { sql: text.to_owned(), values: None }];
         }
         let length = text.split_once('{').and_then(|(_, part)| self.list_length(part));
@@ -207,7 +225,7 @@ impl<'v> Query<'v> {
 
     fn position(&self, name: &str) -> usize {
         let position = self.values.iter().position(|(bound, _)| *bound == name);
-        position.unwrap_or_else(|| panic!("the statement {} needs the value {name}", self.name))
+        position.unwrap_or_else(|| panic!("{:?} needs the value {name}", self.source))
     }
 
     /// Returns the length of the first list that `text` names.
@@ -227,7 +245,7 @@ mod tests {
 
     #[test]
     fn list_is_one_array_on_postgres_and_batches_elsewhere() {
-        let mut query = Query::new("select_marker_states").bind("tx_id", vec![b"id".as_slice(); 3]);
+        let mut query = Query::new(Statement::SelectMarkerStates).bind("tx_id", vec![b"id".as_slice(); 3]);
         query.schema = Some("shop".into());
         for (engine, expected) in [
             (Engine::Postgres, vec!["shop.checkback_marker WHERE tx_id = ANY ($1)"]),

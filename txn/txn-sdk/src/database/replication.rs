@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     DatabaseError, Engine, OpenTransaction, Query, SdkPool, SqlCommitError, SqlTransaction, SqlTransactionPurpose,
-    durability_error,
+    Statement, durability_error,
 };
 
 /// How long a server's status is reused. Each transaction reads the role and the name of its own server, so this only limits
@@ -190,12 +190,12 @@ pub(crate) async fn require_primary(tx: &mut dyn OpenTransaction) -> Result<Stri
     if tx.engine() == Engine::Sqlite {
         return Ok(String::new());
     }
-    let primary = Query::new("select_primary").run(tx).await?.rows.pop();
+    let primary = Query::new(Statement::SelectPrimary).run(tx).await?.rows.pop();
     primary.ok_or_else(|| tx.session().discard_as_read_only())?.text("server")
 }
 
 async fn read_status(tx: &mut dyn OpenTransaction) -> Result<Option<StandbyStatus>, DatabaseError> {
-    let Some(row) = Query::new("status").run(tx).await?.rows.pop() else { return Ok(None) };
+    let Some(row) = Query::new(Statement::Status).run(tx).await?.rows.pop() else { return Ok(None) };
     let session = tx.session();
     if row.number("is_primary")? != 1 {
         return Err(session.discard_as_read_only());
@@ -218,11 +218,11 @@ pub(crate) async fn write_barrier(tx: &mut SqlTransaction) -> Result<(), Databas
     }
     let [high, low, ..] = uuid::Uuid::new_v4().into_bytes();
     let key = 2 + i64::from(u16::from_be_bytes([high, low]));
-    if Query::new("insert_barrier_row").bind("key", key).run(tx).await?.rows_affected == 0 {
+    if Query::new(Statement::InsertBarrierRow).bind("key", key).run(tx).await?.rows_affected == 0 {
         require_primary(&mut **tx).await?;
         return Err(durability_error(tx).await);
     }
-    Query::new("delete_barrier_row").bind("key", key).run(tx).await.map(drop)
+    Query::new(Statement::DeleteBarrierRow).bind("key", key).run(tx).await.map(drop)
 }
 
 impl ReplicationBarrier {
@@ -255,7 +255,7 @@ impl ReplicationBarrier {
         if tx.engine() == Engine::MySql {
             // The write must reach the server that showed the rows, so it keeps the connection. It needs a new
             // transaction, because strict snapshot isolation rejects writes to rows that changed after the snapshot.
-            Query::new("restart").run(&mut tx).await?;
+            Query::new(Statement::Restart).run(&mut tx).await?;
             write_barrier(&mut tx).await?;
             tx.commit().await?;
         } else {

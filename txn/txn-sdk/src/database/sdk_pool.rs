@@ -9,7 +9,7 @@ use tokio::{
 
 use super::{
     ConnectionGuard, ConnectionLimit, Database, DatabaseAdapter, DatabaseError, Engine, IsolationLevel, Query,
-    SqlExecutor, SqlFuture, SqlOutput, SqlTransaction,
+    SqlExecutor, SqlFuture, SqlOutput, SqlTransaction, Statement,
     endpoint::{DatabaseEndpoint, Priority, RESERVED_CONNECTIONS},
     require_primary,
     user_transaction::writer_permit,
@@ -118,7 +118,7 @@ impl SdkPool {
         self.refresh_sample(guard).await?;
         // With one writer, every transaction is serializable.
         let isolation = if self.engine() == Engine::Sqlite { None } else { self.isolation };
-        guard.begin(isolation.map_or("begin_user", IsolationLevel::begin_statement)).await?;
+        guard.begin(isolation.map_or(Statement::BeginUser, IsolationLevel::begin_statement)).await?;
         if let Some(limit) = self.server_timeout {
             guard.set_server_timeout(limit).await?;
         }
@@ -133,9 +133,9 @@ impl SdkPool {
         use SqlTransactionPurpose::{Cleanup, Read, Write};
         let is_mysql = self.engine() == Engine::MySql;
         let statement = match purpose {
-            Read => "begin_read",
-            Cleanup if is_mysql => "begin_cleanup",
-            _ => "begin_write",
+            Read => Statement::BeginRead,
+            Cleanup if is_mysql => Statement::BeginCleanup,
+            _ => Statement::BeginWrite,
         };
         let began = Instant::now();
         while let Err(error) = guard.begin(statement).await {
@@ -146,7 +146,7 @@ impl SdkPool {
         }
         if self.lock_timeout != Self::DEFAULT_LOCK_TIMEOUT {
             let millis = self.lock_timeout.as_millis().clamp(1, i32::MAX as u128) as i64;
-            Query::new("set_lock_timeout")
+            Query::new(Statement::SetLockTimeout)
                 .bind("millis", millis)
                 .bind("seconds", (millis + 999) / 1000)
                 .run(guard)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use backon::{ConstantBuilder, Retryable};
 
-use super::{DatabaseError, Engine, Query, SdkPool, SqlExecutor, SqlOutput};
+use super::{DatabaseError, Engine, Query, SdkPool, SqlExecutor, SqlOutput, Statement};
 
 #[derive(Clone, Copy)]
 pub(crate) struct ServerFeatures {
@@ -32,10 +32,10 @@ impl SdkPool {
             self.switch_to_wal().await?;
         }
         // A server that only speaks MySQL's protocol returns its version, and no variable of InnoDB.
-        if let [version] = self.run_alone("select_innodb").await?.rows.as_slice() {
+        if let [version] = self.run_alone(Statement::SelectInnodb).await?.rows.as_slice() {
             return Err(DatabaseError::UnsupportedServer(version.text("version")?));
         }
-        let features = self.run_alone("select_features").await?;
+        let features = self.run_alone(Statement::SelectFeatures).await?;
         Ok(ServerFeatures { is_multi_primary: features.number("is_multi_primary")? == Some(1) })
     }
 
@@ -43,19 +43,20 @@ impl SdkPool {
     async fn switch_to_wal(&self) -> Result<(), DatabaseError> {
         // SQLite does not always wait for the lock that this pragma needs.
         let backoff = ConstantBuilder::default().with_delay(Duration::from_millis(50)).with_max_times(200);
-        let output = (|| self.run_alone("switch_to_wal")).retry(backoff).when(DatabaseError::is_lock_timeout).await?;
+        let output =
+            (|| self.run_alone(Statement::SwitchToWal)).retry(backoff).when(DatabaseError::is_lock_timeout).await?;
         let mode = output.rows.last().ok_or(sqlx::Error::RowNotFound)?.text("journal_mode")?;
         if mode == "wal" { Ok(()) } else { Err(DatabaseError::NotWal(mode)) }
     }
 
-    async fn run_alone(&self, statement: &'static str) -> Result<SqlOutput, DatabaseError> {
+    async fn run_alone(&self, statement: Statement) -> Result<SqlOutput, DatabaseError> {
         Box::pin(self.without_transaction(move |guard| Query::new(statement).run(guard))).await
     }
 
     /// Looks for the SDK's tables, and returns false if they do not exist. All later statements name the schema in which they were
     /// first found. `tx` must be on a reserved connection, whose settings no code of the user has changed.
     pub(crate) async fn find_tables(&self, tx: &mut dyn SqlExecutor) -> Result<bool, DatabaseError> {
-        let Some(row) = Query::new("select_schema").run(tx).await?.rows.pop() else { return Ok(false) };
+        let Some(row) = Query::new(Statement::SelectSchema).run(tx).await?.rows.pop() else { return Ok(false) };
         let _ = self.endpoint.schema.set(row.text("name")?.into());
         Ok(true)
     }
@@ -63,7 +64,8 @@ impl SdkPool {
 
 /// Fails if a commit on this connection would not survive a power cut.
 pub(crate) async fn require_durable(tx: &mut dyn SqlExecutor) -> Result<(), DatabaseError> {
-    let row = Query::new("select_durability_problem").run(tx).await?.rows.pop().ok_or(sqlx::Error::RowNotFound)?;
+    let row =
+        Query::new(Statement::SelectDurabilityProblem).run(tx).await?.rows.pop().ok_or(sqlx::Error::RowNotFound)?;
     row.optional_text("problem")?.map_or(Ok(()), |problem| Err(DatabaseError::NotDurable(problem)))
 }
 

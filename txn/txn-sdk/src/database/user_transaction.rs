@@ -6,7 +6,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
     DatabaseError, Engine, Query, SdkPool, SqlCommitError, SqlErrorCode, SqlExecutor, SqlFuture, SqlOutput,
-    SqlTransaction, SqlTransactionPurpose, replication::ServerSample, require_primary,
+    SqlTransaction, SqlTransactionPurpose, Statement, replication::ServerSample, require_primary,
 };
 use crate::clock::timeout;
 use crate::failpoints::{during, reach};
@@ -50,7 +50,7 @@ impl UserTransaction {
 
     /// Fails if the transaction has ended. If it has only failed, as on PostgreSQL, the next statement fails instead.
     pub(crate) async fn release_guard(&mut self) -> Result<(), SqlCommitError> {
-        match Query::new("release_guard").run(&mut self.tx).await {
+        match Query::new(Statement::ReleaseGuard).run(&mut self.tx).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_missing_savepoint() => Err(SqlCommitError::Ended(error)),
             Err(error @ DatabaseError::TransactionEnded) => Err(SqlCommitError::Ended(error)),
@@ -117,7 +117,7 @@ impl CallerTransaction<'_> {
             return Ok(false);
         }
         let is_sqlite = self.engine() == Engine::Sqlite;
-        let Err(error) = Query::new("probe_transaction").run(self).await else { return Ok(!is_sqlite) };
+        let Err(error) = Query::new(Statement::ProbeTransaction).run(self).await else { return Ok(!is_sqlite) };
         match error.code() {
             SqlErrorCode::Sqlite(_, message) if message.contains("within a transaction") => Ok(true),
             SqlErrorCode::MySql(1305, _) | SqlErrorCode::Postgres { code: "25P01", .. } => Ok(false),

@@ -19,7 +19,7 @@ use tokio::task::{unconstrained, yield_now};
 use super::StepFuture;
 use crate::database::{
     ConnectionGuard, Database, DatabaseAdapter, DatabaseError, DriverPool, Engine, OpenTransaction, Query, Session,
-    SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlTransaction, SqlTransactionPurpose,
+    SqlCommitError, SqlExecutor, SqlFuture, SqlOutput, SqlTransaction, SqlTransactionPurpose, Statement,
 };
 
 /// What a service's transaction is about to do, or has done.
@@ -236,12 +236,15 @@ impl<D: Database> SqlExecutor for ObservedTx<D> {
     }
 
     fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
-        let step = match query.name {
-            "delete_outbox_rows" => Some(TransactionStep::OutboxDelete),
-            "insert_marker" | "insert_markers" | "insert_ordered_markers" | "insert_outbox_row" => {
-                Some(TransactionStep::Marker)
-            }
-            "insert_inbox_rows" => Some(TransactionStep::InboxRow),
+        let step = match query.statement() {
+            Some(Statement::DeleteOutboxRows) => Some(TransactionStep::OutboxDelete),
+            Some(
+                Statement::InsertMarker
+                | Statement::InsertMarkers
+                | Statement::InsertOrderedMarkers
+                | Statement::InsertOutboxRow,
+            ) => Some(TransactionStep::Marker),
+            Some(Statement::InsertInboxRows) => Some(TransactionStep::InboxRow),
             _ => None,
         };
         self.is_observed |= step == Some(TransactionStep::OutboxDelete);

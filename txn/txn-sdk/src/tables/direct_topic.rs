@@ -2,7 +2,7 @@
 //! waiting row of its key, so the outbox rejects order keys for these topics.
 
 use super::GroupId;
-use crate::database::{DatabaseError, Query, SqlExecutor};
+use crate::database::{DatabaseError, Query, SqlExecutor, Statement};
 
 /// What the database shows of a group's ordered messages to a topic.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub(crate) async fn select_use(
     group: &str,
     topic: &str,
 ) -> Result<OrderedTopicUse, DatabaseError> {
-    let query = Query::new("select_topic_use").bind("group", group).bind("group_id", GroupId::of(group).0);
+    let query = Query::new(Statement::SelectTopicUse).bind("group", group).bind("group_id", GroupId::of(group).0);
     let found = query.bind("topic", topic).run(tx).await?;
     Ok(OrderedTopicUse {
         is_listed: found.number("listed")? == Some(1),
@@ -29,9 +29,9 @@ pub(crate) async fn select_use(
 }
 
 pub(crate) async fn insert(tx: &mut dyn SqlExecutor, group: &str, topic: &str) -> Result<(), DatabaseError> {
-    Query::new("insert_direct_topic").bind("group", group).bind("topic", topic).run(tx).await.map(drop)
+    Query::new(Statement::InsertDirectTopic).bind("group", group).bind("topic", topic).run(tx).await.map(drop)
 }
 
 pub(crate) async fn delete(tx: &mut dyn SqlExecutor, group: &str, topic: &str) -> Result<(), DatabaseError> {
-    Query::new("delete_direct_topic").bind("group", group).bind("topic", topic).run(tx).await.map(drop)
+    Query::new(Statement::DeleteDirectTopic).bind("group", group).bind("topic", topic).run(tx).await.map(drop)
 }

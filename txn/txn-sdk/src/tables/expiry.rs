@@ -6,7 +6,7 @@ use std::ops::Range;
 use mq_protocol::ids::UnixMillis;
 
 use super::{GroupId, inbox::SubscriptionId};
-use crate::database::{DatabaseError, Query, SqlExecutor, SqlOutput};
+use crate::database::{DatabaseError, Query, SqlExecutor, SqlOutput, Statement};
 use crate::decision::MarkerState;
 use crate::id::TransactionId;
 
@@ -31,12 +31,12 @@ pub(crate) enum ExpiringRows {
 
 impl ExpiringRows {
     /// Returns the statements that find and delete the rows.
-    fn statements(&self) -> (&'static str, &'static str) {
+    fn statements(&self) -> (Statement, Statement) {
         match self {
-            Self::Markers(..) => ("find_old_marker", "delete_old_markers"),
-            Self::OrderKeys(_) => ("find_old_order_key", "delete_old_order_keys"),
-            Self::OutboxKeys(_) => ("find_old_outbox_key", "delete_old_outbox_keys"),
-            Self::Inbox { .. } => ("find_old_inbox_row", "delete_old_inbox_rows"),
+            Self::Markers(..) => (Statement::FindOldMarker, Statement::DeleteOldMarkers),
+            Self::OrderKeys(_) => (Statement::FindOldOrderKey, Statement::DeleteOldOrderKeys),
+            Self::OutboxKeys(_) => (Statement::FindOldOutboxKey, Statement::DeleteOldOutboxKeys),
+            Self::Inbox { .. } => (Statement::FindOldInboxRow, Statement::DeleteOldInboxRows),
         }
     }
 
@@ -96,7 +96,7 @@ impl ExpiringRows {
         span: &Range<UnixMillis>,
     ) -> Result<u64, DatabaseError> {
         // A delete that a crash undoes is repeated.
-        Query::new("relax_commit").run(tx).await?;
+        Query::new(Statement::RelaxCommit).run(tx).await?;
         let query = Query::new(self.statements().1).bind("limit", STEP_ROWS as i64);
         Ok(self.run(tx, query, span).await?.rows_affected)
     }

@@ -1,18 +1,18 @@
 //! `checkback_database`: the id that travels with a database's half messages.
 
-use crate::database::{DatabaseError, Query, SqlExecutor};
+use crate::database::{DatabaseError, Query, SqlExecutor, Statement};
 use crate::id::DatabaseId;
 
 pub(crate) async fn select(tx: &mut dyn SqlExecutor) -> Result<Option<DatabaseId>, DatabaseError> {
-    let Some(row) = Query::new("select_identity").run(tx).await?.rows.pop() else { return Ok(None) };
+    let Some(row) = Query::new(Statement::SelectIdentity).run(tx).await?.rows.pop() else { return Ok(None) };
     Ok(DatabaseId::from_slice(&row.bytes("id")?))
 }
 
 /// Stores the id, unless the database has one.
 pub(crate) async fn insert(tx: &mut dyn SqlExecutor, id: DatabaseId) -> Result<(), DatabaseError> {
-    Query::new("insert_identity").bind("id", id.as_bytes()).run(tx).await.map(drop)
+    Query::new(Statement::InsertIdentity).bind("id", id.as_bytes()).run(tx).await.map(drop)
 }
 
 pub(crate) async fn delete(tx: &mut dyn SqlExecutor) -> Result<(), DatabaseError> {
-    Query::new("delete_identity").run(tx).await.map(drop)
+    Query::new(Statement::DeleteIdentity).run(tx).await.map(drop)
 }

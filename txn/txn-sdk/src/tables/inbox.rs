@@ -7,7 +7,7 @@ use mq_protocol::ids::UnixMillis;
 
 use super::{GroupId, name_hash};
 use crate::clock;
-use crate::database::{DatabaseError, Query, SqlExecutor, SqlRow};
+use crate::database::{DatabaseError, Query, SqlExecutor, SqlRow, Statement};
 
 /// The hashes of a group and a topic. If two names collide, they share their horizon and retention, but no row.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct InsertResult {
 
 /// Inserts the rows, and skips those whose keys are taken.
 pub(crate) async fn insert(tx: &mut dyn SqlExecutor, rows: &[InboxInsert<'_>]) -> Result<InsertResult, DatabaseError> {
-    let query = Query::new("insert_inbox_rows")
+    let query = Query::new(Statement::InsertInboxRows)
         .bind("subscription_id", Vec::from_iter(rows.iter().map(|row| row.subscription.0)))
         .bind("now_ms", clock::now().0)
         .bind("born_ms", Vec::from_iter(rows.iter().map(|row| row.born.0)))
@@ -61,17 +61,17 @@ pub(crate) async fn insert(tx: &mut dyn SqlExecutor, rows: &[InboxInsert<'_>]) -
     // and MariaDB then rejects the handler's update of any row that has changed since.
     let earlier_keys = Vec::from_iter(rows.iter().filter_map(|row| row.earlier_key));
     let all_are_new = inserted == rows.len()
-        && Query::new("select_not_durable").run(tx).await?.rows.is_empty()
-        && Query::new("select_earlier_keys").bind("earlier_key", earlier_keys).run(tx).await?.rows.is_empty();
+        && Query::new(Statement::SelectNotDurable).run(tx).await?.rows.is_empty()
+        && Query::new(Statement::SelectEarlierKeys).bind("earlier_key", earlier_keys).run(tx).await?.rows.is_empty();
     Ok(InsertResult { inserted, all_are_new })
 }
 
 /// Tries to prove without a read that no row has this key: it inserts such a row, and takes it back. Only PostgreSQL needs
 /// this, for its serializable transactions. False: the caller has to read the table.
 pub(crate) async fn probe_key(tx: &mut dyn SqlExecutor, key: &[u8]) -> Result<bool, DatabaseError> {
-    Query::new("begin_inbox_probe").run(tx).await?;
-    let inserted = Query::new("insert_inbox_probe").bind("row_key", key).run(tx).await?.rows_affected;
-    Query::new("end_inbox_probe").run(tx).await?;
+    Query::new(Statement::BeginInboxProbe).run(tx).await?;
+    let inserted = Query::new(Statement::InsertInboxProbe).bind("row_key", key).run(tx).await?.rows_affected;
+    Query::new(Statement::EndInboxProbe).run(tx).await?;
     Ok(inserted == 1)
 }
 
@@ -85,7 +85,8 @@ pub(crate) async fn select_keys(
     key: &[u8],
     other: &[u8],
 ) -> Result<Vec<InboxRow>, DatabaseError> {
-    let rows = Query::new("select_inbox_rows").bind("row_key", key).bind("earlier_key", other).run(tx).await?.rows;
+    let rows =
+        Query::new(Statement::SelectInboxRows).bind("row_key", key).bind("earlier_key", other).run(tx).await?.rows;
     let read = |row: SqlRow| {
         Ok(InboxRow {
             key: row.bytes("row_key")?,
@@ -99,7 +100,8 @@ pub(crate) async fn select_keys(
 
 /// Returns false if the row does not exist.
 pub(crate) async fn raise_born(tx: &mut dyn SqlExecutor, key: &[u8], born: UnixMillis) -> Result<bool, DatabaseError> {
-    Ok(Query::new("raise_inbox_born").bind("born_ms", born.0).bind("row_key", key).run(tx).await?.rows_affected == 1)
+    Ok(Query::new(Statement::RaiseInboxBorn).bind("born_ms", born.0).bind("row_key", key).run(tx).await?.rows_affected
+        == 1)
 }
 
 /// Returns `None` if no row was ever deleted, or if an operator allows old messages at `now`.
@@ -108,7 +110,7 @@ pub(crate) async fn select_horizon(
     subscription: SubscriptionId,
     now: UnixMillis,
 ) -> Result<Option<UnixMillis>, DatabaseError> {
-    let query = Query::new("select_inbox_horizon").bind("subscription_id", subscription.0).bind("now_ms", now.0);
+    let query = Query::new(Statement::SelectInboxHorizon).bind("subscription_id", subscription.0).bind("now_ms", now.0);
     Ok(query.run(tx).await?.number("horizon_ms")?.map(UnixMillis))
 }
 
@@ -117,7 +119,8 @@ pub(crate) async fn raise_horizon(
     subscription: SubscriptionId,
     horizon: UnixMillis,
 ) -> Result<(), DatabaseError> {
-    let query = Query::new("raise_inbox_horizon").bind("subscription_id", subscription.0).bind("horizon_ms", horizon.0);
+    let query =
+        Query::new(Statement::RaiseInboxHorizon).bind("subscription_id", subscription.0).bind("horizon_ms", horizon.0);
     query.run(tx).await.map(drop)
 }
 
@@ -130,7 +133,7 @@ pub(crate) async fn list_subscriptions(
     let (first, mut last) = group.map_or((0, i64::MAX), |group| (group.0 << 32, group.0 << 32 | 0xffff_ffff));
     let mut subscriptions = Vec::new();
     loop {
-        let query = Query::new("select_last_subscription").bind("first", first).bind("last", last);
+        let query = Query::new(Statement::SelectLastSubscription).bind("first", first).bind("last", last);
         let Some(id) = query.run(tx).await?.number("subscription_id")? else { return Ok(subscriptions) };
         subscriptions.push(SubscriptionId(id));
         last = id - 1;
@@ -141,7 +144,7 @@ pub(crate) async fn has_rows(
     tx: &mut dyn SqlExecutor,
     SubscriptionId(id): SubscriptionId,
 ) -> Result<bool, DatabaseError> {
-    Ok(!Query::new("select_last_subscription").bind("first", id).bind("last", id).run(tx).await?.rows.is_empty())
+    Ok(!Query::new(Statement::SelectLastSubscription).bind("first", id).bind("last", id).run(tx).await?.rows.is_empty())
 }
 
 pub(crate) struct IdentitySearchResult {
@@ -158,7 +161,8 @@ pub(crate) async fn find_identity(
     since: UnixMillis,
     limit: u64,
 ) -> Result<IdentitySearchResult, DatabaseError> {
-    let query = Query::new("find_inbox_identity").bind("subscription_id", id).bind("message_id", identity.as_bytes());
+    let query =
+        Query::new(Statement::FindInboxIdentity).bind("subscription_id", id).bind("message_id", identity.as_bytes());
     let rows = query.bind("start", since.0).bind("limit", limit as i64).run(tx).await?.rows;
     let number = |column| rows.first().map_or(Ok(None), |row| row.optional_number(column));
     Ok(IdentitySearchResult {
@@ -179,7 +183,7 @@ pub(crate) async fn select_newest(
     before: UnixMillis,
     limit: u64,
 ) -> Result<Vec<InboxTimes>, DatabaseError> {
-    let query = Query::new("list_newest_inbox_rows").bind("subscription_id", id).bind("before", before.0);
+    let query = Query::new(Statement::ListNewestInboxRows).bind("subscription_id", id).bind("before", before.0);
     let read = |row: SqlRow| {
         Ok(InboxTimes { created: UnixMillis(row.number("created_ms")?), born: UnixMillis(row.number("born_ms")?) })
     };
@@ -189,7 +193,7 @@ pub(crate) async fn select_newest(
 /// If the names of two groups have the same hash, the longer retention counts.
 pub(crate) async fn select_retentions(tx: &mut dyn SqlExecutor) -> Result<HashMap<GroupId, Duration>, DatabaseError> {
     let mut retentions = HashMap::new();
-    for row in Query::new("select_retentions").run(tx).await?.rows {
+    for row in Query::new(Statement::SelectRetentions).run(tx).await?.rows {
         let Ok(millis) = u64::try_from(row.number("retention_ms")?) else { continue };
         let longest = retentions.entry(GroupId::of(row.bytes("consumer_group")?)).or_default();
         *longest = Duration::from_millis(millis).max(*longest);
@@ -203,5 +207,10 @@ pub(crate) async fn set_retention(
     retention: Duration,
 ) -> Result<(), DatabaseError> {
     let millis = i64::try_from(retention.as_millis()).unwrap_or(i64::MAX);
-    Query::new("set_retention").bind("group", group.as_bytes()).bind("retention_ms", millis).run(tx).await.map(drop)
+    Query::new(Statement::SetRetention)
+        .bind("group", group.as_bytes())
+        .bind("retention_ms", millis)
+        .run(tx)
+        .await
+        .map(drop)
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::database::{DatabaseError, Query, SqlExecutor, SqlRow};
+use crate::database::{DatabaseError, Query, SqlExecutor, SqlRow, Statement};
 use crate::id::TransactionId;
 use crate::schema;
 
@@ -42,7 +42,7 @@ impl OutboxBacklog {
 
 pub(crate) async fn select_holders(tx: &mut dyn SqlExecutor) -> Result<LeaseHolders, DatabaseError> {
     let read = |row: &SqlRow| Ok((row.lossy_text("producer_group")?, row.bytes("holder")?));
-    Query::new("select_leases").bind("duration_ms", DURATION_MS).run(tx).await?.rows.iter().map(read).collect()
+    Query::new(Statement::SelectLeases).bind("duration_ms", DURATION_MS).run(tx).await?.rows.iter().map(read).collect()
 }
 
 /// Scans the outbox in pages, so that no statement takes long. It leaves `has_relay` to the caller.
@@ -51,7 +51,7 @@ pub(crate) async fn count_backlogs(tx: &mut dyn SqlExecutor) -> Result<BTreeMap<
     let mut backlogs: BTreeMap<String, OutboxBacklog> = BTreeMap::new();
     let mut after = i64::MIN;
     loop {
-        let query = Query::new("select_backlogs").bind("after", after).bind("limit", COUNTED_PAGE_ROWS as i64);
+        let query = Query::new(Statement::SelectBacklogs).bind("after", after).bind("limit", COUNTED_PAGE_ROWS as i64);
         let mut rows = 0;
         for row in query.run(tx).await?.rows {
             let page = OutboxBacklog {
@@ -78,17 +78,18 @@ pub(crate) async fn acquire(
     holder: TransactionId,
 ) -> Result<LeaseHolders, DatabaseError> {
     // A crash may lose a lease, so its commit need not wait for a disk or a standby.
-    Query::new("relax_commit").run(tx).await?;
+    Query::new(Statement::RelaxCommit).run(tx).await?;
     for group in groups {
-        let query =
-            Query::new("acquire_lease").bind("group", group.as_str()).bind("holder", holder.as_bytes().as_slice());
+        let query = Query::new(Statement::AcquireLease)
+            .bind("group", group.as_str())
+            .bind("holder", holder.as_bytes().as_slice());
         query.bind("duration_ms", DURATION_MS).run(tx).await?;
     }
     select_holders(tx).await
 }
 
 pub(crate) async fn release(tx: &mut dyn SqlExecutor, group: &str, holder: TransactionId) -> Result<(), DatabaseError> {
-    Query::new("release_lease")
+    Query::new(Statement::ReleaseLease)
         .bind("group", group)
         .bind("holder", holder.as_bytes().as_slice())
         .run(tx)

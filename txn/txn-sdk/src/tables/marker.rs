@@ -4,7 +4,7 @@ use mq_protocol::ids::UnixMillis;
 
 use super::GroupId;
 use super::expiry::STEP_ROWS;
-use crate::database::{DatabaseError, Query, SqlExecutor};
+use crate::database::{DatabaseError, Query, SqlExecutor, Statement};
 use crate::decision::MarkerState;
 use crate::id::TransactionId;
 
@@ -43,7 +43,8 @@ pub(crate) async fn select(
     group: &str,
     id: TransactionId,
 ) -> Result<Option<MarkerLookup>, DatabaseError> {
-    let query = Query::new("select_marker").bind("tx_id", id.as_bytes().as_slice()).bind("group", group.as_bytes());
+    let query =
+        Query::new(Statement::SelectMarker).bind("tx_id", id.as_bytes().as_slice()).bind("group", group.as_bytes());
     let found = query.run(tx).await?;
     let row = found.number("state")?.map(MarkerState);
     Ok(found.number("horizon_ms")?.map(|horizon| MarkerLookup { row, horizon: UnixMillis(horizon) }))
@@ -58,7 +59,7 @@ pub(crate) async fn raise_horizon(
     group: &str,
     horizon: UnixMillis,
 ) -> Result<(), DatabaseError> {
-    let query = Query::new("raise_marker_horizon").bind("group", group.as_bytes()).bind("horizon_ms", horizon.0);
+    let query = Query::new(Statement::RaiseMarkerHorizon).bind("group", group.as_bytes()).bind("horizon_ms", horizon.0);
     query.run(tx).await.map(drop)
 }
 
@@ -68,7 +69,7 @@ pub(crate) async fn insert_tombstone(
     id: TransactionId,
     owner: MarkerGroupAndTopic<'_>,
 ) -> Result<bool, DatabaseError> {
-    let query = Query::new("insert_tombstone")
+    let query = Query::new(Statement::InsertTombstone)
         .bind("group_id", GroupId::of(owner.group).0)
         .bind("tx_id", id.as_bytes().as_slice())
         .bind("topic", owner.topic);
@@ -82,7 +83,7 @@ pub(crate) async fn select_states(
 ) -> Result<Vec<(TransactionId, MarkerState)>, DatabaseError> {
     let ids = Vec::from_iter(ids.iter().map(|id| id.as_bytes().as_slice()));
     let mut states = Vec::new();
-    for row in Query::new("select_marker_states").bind("tx_id", ids).run(tx).await?.rows {
+    for row in Query::new(Statement::SelectMarkerStates).bind("tx_id", ids).run(tx).await?.rows {
         let state = MarkerState(row.number("state")?);
         states.extend(TransactionId::try_from(&*row.bytes("tx_id")?).map(|id| (id, state)));
     }
@@ -91,7 +92,7 @@ pub(crate) async fn select_states(
 
 /// Returns when the last transaction of any group began.
 pub(crate) async fn select_newest(tx: &mut dyn SqlExecutor) -> Result<Option<UnixMillis>, DatabaseError> {
-    let query = Query::new("list_newest_markers").bind("before", [u8::MAX; 16].as_slice()).bind("limit", 1_i64);
+    let query = Query::new(Statement::ListNewestMarkers).bind("before", [u8::MAX; 16].as_slice()).bind("limit", 1_i64);
     let newest = query.run(tx).await?.rows.pop();
     newest.map(|row| Ok(TransactionId::time_in(&row.bytes("tx_id")?))).transpose()
 }
@@ -107,7 +108,7 @@ pub(crate) async fn list_committed(
     let before = TransactionId::lower_bound(born.end);
     let mut markers = Vec::new();
     while markers.len() <= limit {
-        let query = Query::new("list_committed_markers").bind("group_id", GroupId::of(group).0);
+        let query = Query::new(Statement::ListCommittedMarkers).bind("group_id", GroupId::of(group).0);
         let page = query.bind("after", after.as_slice()).bind("before", before.as_slice()).run(tx).await?.rows;
         if page.is_empty() {
             break;
@@ -135,7 +136,8 @@ pub(crate) async fn find_tombstone(
     let GroupId(group_id) = GroupId::of(group);
     let mut before = TransactionId::lower_bound(before).to_vec();
     loop {
-        let query = Query::new("list_newest_markers").bind("before", before.as_slice()).bind("limit", STEP_ROWS as i64);
+        let query =
+            Query::new(Statement::ListNewestMarkers).bind("before", before.as_slice()).bind("limit", STEP_ROWS as i64);
         let page = query.run(tx).await?.rows;
         if page.is_empty() {
             return Ok(None);

@@ -9,7 +9,7 @@ use super::GroupId;
 use super::expiry::HOUR_MS;
 use super::writes::OrderLink;
 use crate::clock;
-use crate::database::{DatabaseError, Query, SdkPool, SqlExecutor, SqlTransactionPurpose, require_primary};
+use crate::database::{DatabaseError, Query, SdkPool, SqlExecutor, SqlTransactionPurpose, Statement, require_primary};
 
 /// A creation waits only if another transaction has inserted the same key meanwhile.
 const CREATE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,9 +39,9 @@ pub(crate) struct OrderRows {
 pub(crate) async fn lock(tx: &mut dyn SqlExecutor, group: &str, keys: &[OrderKey]) -> Result<OrderRows, DatabaseError> {
     let mut locked = OrderRows::default();
     if !keys.is_empty() {
-        locked.add(tx, "lock_order_keys", group, keys).await?;
+        locked.add(tx, Statement::LockOrderKeys, group, keys).await?;
         // MySQL's insert cannot return the rows.
-        locked.add(tx, "select_locked_order_keys", group, keys).await?;
+        locked.add(tx, Statement::SelectLockedOrderKeys, group, keys).await?;
     }
     if keys.iter().all(|key| locked.rows.contains_key(key)) { Ok(locked) } else { Err(sqlx::Error::RowNotFound.into()) }
 }
@@ -72,7 +72,7 @@ pub(crate) async fn create_missing(
 ) -> Result<BTreeSet<String>, DatabaseError> {
     let mut tx = pool.with_lock_timeout(CREATE_LOCK_TIMEOUT).begin(SqlTransactionPurpose::UrgentWrite).await?;
     let mut found = OrderRows::default();
-    found.add(&mut tx, "select_order_keys", group, keys).await?;
+    found.add(&mut tx, Statement::SelectOrderKeys, group, keys).await?;
     let missing: Vec<_> = keys.iter().filter(|key| !found.rows.contains_key(key)).cloned().collect();
     if !missing.is_empty() {
         require_primary(&mut *tx).await?;
@@ -87,7 +87,7 @@ impl OrderRows {
     async fn add(
         &mut self,
         tx: &mut dyn SqlExecutor,
-        statement: &'static str,
+        statement: Statement,
         group: &str,
         keys: &[OrderKey],
     ) -> Result<(), DatabaseError> {

@@ -10,7 +10,7 @@ use mq_protocol::properties::Properties;
 
 use super::GroupId;
 use super::order::{OrderKey, OrderRow};
-use crate::database::{DatabaseError, Engine, Query, SqlExecutor, SqlRow};
+use crate::database::{DatabaseError, Engine, Query, SqlExecutor, SqlRow, Statement};
 
 /// The producer group and the topic of the rows with which a relay tries its table.
 pub(crate) const TRIAL_GROUP: &str = "checkback_trial";
@@ -149,15 +149,15 @@ pub(super) fn insert_queries(engine: Engine, row: &OutboxRow) -> Vec<Query<'_>> 
             .bind("order_key", optional(&row.order_key))
     };
     if engine == Engine::MySql && !row.order_key.is_empty() {
-        vec![query("lock_outbox_key"), query("insert_locked_outbox_row")]
+        vec![query(Statement::LockOutboxKey), query(Statement::InsertLockedOutboxRow)]
     } else {
-        vec![query("insert_outbox_row")]
+        vec![query(Statement::InsertOutboxRow)]
     }
 }
 
 /// Inserts a row of [`TRIAL_GROUP`].
 pub(crate) async fn insert_trial_row(tx: &mut dyn SqlExecutor, state: &RowState) -> Result<(), DatabaseError> {
-    let query = Query::new("insert_trial_row").bind("group", TRIAL_GROUP).bind("topic", TRIAL_TOPIC);
+    let query = Query::new(Statement::InsertTrialRow).bind("group", TRIAL_GROUP).bind("topic", TRIAL_TOPIC);
     query.bind("state", &*state.0).run(tx).await.map(drop)
 }
 
@@ -167,7 +167,7 @@ pub(crate) async fn try_numbering(
     order_key: &str,
 ) -> Result<Option<NumberingTrial>, DatabaseError> {
     let error = DatabaseError::SequenceBehind.to_string();
-    let query = Query::new("insert_ordered_trial_row").bind("group", TRIAL_GROUP).bind("topic", TRIAL_TOPIC);
+    let query = Query::new(Statement::InsertOrderedTrialRow).bind("group", TRIAL_GROUP).bind("topic", TRIAL_TOPIC);
     let query = query.bind("order_key", order_key).bind("error", error.as_str());
     let Some(row) = query.run(tx).await?.rows.pop() else { return Ok(None) };
     Ok(Some(NumberingTrial {
@@ -185,7 +185,7 @@ pub(crate) async fn list(
     after: OutboxSequence,
     limit: usize,
 ) -> Result<Vec<ListedRow>, DatabaseError> {
-    let query = Query::new("list_rows_in_state").bind("group", group).bind("state", &*state.0);
+    let query = Query::new(Statement::ListRowsInState).bind("group", group).bind("state", &*state.0);
     let read = |row: &SqlRow| {
         let bytes = usize::try_from(row.number("bytes")?).unwrap_or_default();
         Ok(ListedRow { seq: OutboxSequence(row.number("seq")?), bytes })
@@ -204,7 +204,7 @@ pub(crate) async fn list_states(
     let mut states = Vec::new();
     let mut after = after.unwrap_or(RowState(kind.into()));
     while states.len() < limit {
-        let query = Query::new("select_next_state").bind("group", group).bind("after", &*after.0);
+        let query = Query::new(Statement::SelectNextState).bind("group", group).bind("after", &*after.0);
         let Some(row) = query.run(tx).await?.rows.pop() else { break };
         after = RowState::read(&row)?;
         if !after.0.starts_with(kind) {
@@ -220,7 +220,7 @@ pub(crate) async fn select_unlocked(
     tx: &mut dyn SqlExecutor,
     numbers: &[OutboxSequence],
 ) -> Result<Vec<OutboxSequence>, DatabaseError> {
-    let query = Query::new("select_unlocked_rows").bind("seq", Vec::from_iter(numbers.iter().map(|seq| seq.0)));
+    let query = Query::new(Statement::SelectUnlockedRows).bind("seq", Vec::from_iter(numbers.iter().map(|seq| seq.0)));
     let mut unlocked = Vec::new();
     for row in query.run(tx).await?.rows {
         unlocked.push(OutboxSequence(row.number("seq")?));
@@ -275,7 +275,7 @@ pub(crate) async fn select_batch(
     if numbers.is_empty() {
         return Ok(Vec::new());
     }
-    let query = Query::new("select_outbox_rows").bind("seq", Vec::from_iter(numbers.iter().map(|seq| seq.0)));
+    let query = Query::new(Statement::SelectOutboxRows).bind("seq", Vec::from_iter(numbers.iter().map(|seq| seq.0)));
     let mut rows = Vec::new();
     for found in query.bind("group_id", GroupId::of(group).0).run(tx).await?.rows {
         let last_tx_id = found.optional_bytes("last_tx_id")?.unwrap_or_default();
@@ -300,7 +300,8 @@ async fn select_previous(
     if rows.is_empty() {
         return Ok(previous_rows);
     }
-    let mut query = Query::new("select_previous_rows").bind("seq", Vec::from_iter(rows.iter().map(|row| row.seq.0)));
+    let mut query =
+        Query::new(Statement::SelectPreviousRows).bind("seq", Vec::from_iter(rows.iter().map(|row| row.seq.0)));
     if tx.engine() == Engine::MySql {
         query = query
             .bind("group", group)
@@ -317,7 +318,7 @@ async fn select_previous(
 /// Deletes the rows, and returns whether all of them were still there. It names them also by their ids, because a database that has
 /// lost commits gives their numbers to other rows.
 pub(crate) async fn delete(tx: &mut dyn SqlExecutor, rows: &[&StoredRow]) -> Result<bool, DatabaseError> {
-    let query = Query::new("delete_outbox_rows")
+    let query = Query::new(Statement::DeleteOutboxRows)
         .bind("seq", Vec::from_iter(rows.iter().map(|row| row.seq.0)))
         .bind("id", Vec::from_iter(rows.iter().map(|row| row.raw_id.as_slice())));
     Ok(query.run(tx).await?.rows_affected == rows.len() as u64)
@@ -331,7 +332,7 @@ pub(crate) async fn set_state(
     error: &str,
 ) -> Result<usize, DatabaseError> {
     let Some(first) = rows.first() else { return Ok(0) };
-    let query = Query::new("set_outbox_state")
+    let query = Query::new(Statement::SetOutboxState)
         .bind("seq", Vec::from_iter(rows.iter().map(|row| row.seq.0)))
         .bind("id", Vec::from_iter(rows.iter().map(|row| row.raw_id.as_slice())))
         .bind("state", &*first.state.0)
@@ -346,16 +347,16 @@ pub(crate) async fn select_page(
     after: OutboxSequence,
     limit: usize,
 ) -> Result<Vec<StoredRow>, DatabaseError> {
-    let query = Query::new("list_outbox_rows").bind("after", after.0).bind("limit", limit as i64);
+    let query = Query::new(Statement::ListOutboxRows).bind("after", after.0).bind("limit", limit as i64);
     query.run(tx).await?.rows.iter().map(read_row).collect()
 }
 
 /// Returns false unless the row exists and was rejected.
 pub(crate) async fn clear_rejection(tx: &mut dyn SqlExecutor, seq: OutboxSequence) -> Result<bool, DatabaseError> {
-    Ok(Query::new("clear_outbox_rejection").bind("seq", seq.0).run(tx).await?.rows_affected == 1)
+    Ok(Query::new(Statement::ClearOutboxRejection).bind("seq", seq.0).run(tx).await?.rows_affected == 1)
 }
 
 /// Returns false if there is no such row.
 pub(crate) async fn delete_one(tx: &mut dyn SqlExecutor, seq: OutboxSequence) -> Result<bool, DatabaseError> {
-    Ok(Query::new("discard_outbox_row").bind("seq", seq.0).run(tx).await?.rows_affected == 1)
+    Ok(Query::new(Statement::DiscardOutboxRow).bind("seq", seq.0).run(tx).await?.rows_affected == 1)
 }

@@ -12,7 +12,7 @@ use super::{
     order::OrderKey,
     outbox::{self, OutboxRow},
 };
-use crate::database::{DatabaseError, Engine, Query, SqlCommitError, SqlExecutor, SqlRow, durability_error};
+use crate::database::{DatabaseError, Engine, Query, SqlCommitError, SqlExecutor, SqlRow, Statement, durability_error};
 use crate::id::{DatabaseId, TransactionId};
 
 /// The keys of a message are cut at this length, because only people read them.
@@ -73,7 +73,7 @@ impl SdkWrites<'_> {
             && marker.links.is_empty()
             && tx.engine() == Engine::Postgres
         {
-            let query = Query::new("insert_marker").bind("tx_id", marker.id.as_bytes().as_slice());
+            let query = Query::new(Statement::InsertMarker).bind("tx_id", marker.id.as_bytes().as_slice());
             let query = query.bind("topic", marker.topic.as_str()).bind("message_keys", keys[0].as_slice());
             if let Some(inserted) = self.with_producer(query).run(tx).await?.rows.pop() {
                 return inserted.text("server");
@@ -105,17 +105,17 @@ impl SdkWrites<'_> {
     }
 
     fn queries<'q>(&'q self, keys: &'q [Vec<u8>], engine: Engine, is_cancellable: bool) -> Vec<Query<'q>> {
-        let mut queries = vec![Query::new("check_writes")];
+        let mut queries = vec![Query::new(Statement::CheckWrites)];
         if self.markers.iter().any(|marker| !marker.links.is_empty()) {
             // A message must not become a predecessor before its marker exists, nor stay out of the order after that. So its id is
             // staged first, and the next lock of the key takes it if it finds the marker.
             if is_cancellable {
-                queries.push(self.with_order_keys(Query::new("stage_order_keys")));
+                queries.push(self.with_order_keys(Query::new(Statement::StageOrderKeys)));
             }
-            queries.push(self.with_order_keys(self.with_markers(Query::new("insert_ordered_markers"), keys)));
-            queries.push(self.with_order_keys(Query::new("update_order_keys")));
+            queries.push(self.with_order_keys(self.with_markers(Query::new(Statement::InsertOrderedMarkers), keys)));
+            queries.push(self.with_order_keys(Query::new(Statement::UpdateOrderKeys)));
         } else if !self.markers.is_empty() {
-            queries.push(self.with_markers(Query::new("insert_markers"), keys));
+            queries.push(self.with_markers(Query::new(Statement::InsertMarkers), keys));
         }
         // The keys are locked in sorted order, so that two commits do not deadlock. The rows of one key keep their order.
         let mut rows = Vec::from_iter(&self.outbox_rows);

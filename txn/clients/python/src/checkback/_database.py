@@ -14,6 +14,7 @@ from . import _sql
 from ._connection import current_transaction, transaction_block
 from ._errors import CheckbackError, DatabaseUnavailableError, SetupError, TooOldError
 from ._sql import Parameters
+from ._statements import Statement, inbox_statements
 
 # The time for the inbox's own statements before a handler, and for those after it.
 _STEP_TIMEOUT_S = 10
@@ -66,10 +67,10 @@ class _Transaction:
     dialect: _sql.Dialect
     schema: str
 
-    async def write(self, name: str, *rows: Parameters) -> int:
+    async def write(self, name: Statement, *rows: Parameters) -> int:
         return await self.sql.write(*self._bind(name, rows))
 
-    async def select(self, name: str, *rows: Parameters) -> Sequence[Sequence[Any]]:
+    async def select(self, name: Statement, *rows: Parameters) -> Sequence[Sequence[Any]]:
         return await self.sql.select(*self._bind(name, rows))
 
     async def status(self) -> _Status:
@@ -82,8 +83,8 @@ class _Transaction:
             raise DatabaseUnavailableError(_NO_STANDBY if is_primary else "the server is read-only")
         return _Status(epoch, written, replicated)
 
-    def _bind(self, name: str, rows: Sequence[Parameters]) -> tuple[str, Parameters]:
-        statement = _sql.inbox_statements(self.dialect)[name]
+    def _bind(self, name: Statement, rows: Sequence[Parameters]) -> tuple[str, Parameters]:
+        statement = inbox_statements(self.dialect)[name]
         # Django's `deliver` runs no check, and uses the tables of its session.
         prefix = f"{self.schema}." if self.schema else ""
         if "{" not in statement:
@@ -191,7 +192,7 @@ class Database:
         timeout = {"timeout_ms": math.ceil(self.timeout_s * 1000)}
         # SET TRANSACTION must be the first statement on PostgreSQL, and directly precede the first write on MySQL.
         if transaction.dialect == "mysql":
-            await transaction.sql.run_after_end(_sql.inbox_statements("mysql")["end"])
+            await transaction.sql.run_after_end(inbox_statements("mysql")["end"])
             await transaction.write("begin", timeout)
         if self.isolation and transaction.dialect != "sqlite":
             await transaction.sql.write(f"SET TRANSACTION ISOLATION LEVEL {self.isolation}", {})

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cache, lru_cache
+from functools import lru_cache
 from importlib.resources import files
 from typing import Any, Literal, Protocol
 
@@ -118,14 +118,6 @@ def migration(dialect: Dialect, version: int) -> list[str]:
     script = "\n".join(line for line in file.read_text("utf-8").splitlines() if not line.lstrip().startswith("--"))
     # The semicolons inside a function or a trigger never end a line.
     return [statement.strip() for statement in re.split(r"(?m);$", script) if statement.strip()]
-
-
-@cache
-def inbox_statements(dialect: Dialect) -> Mapping[str, str]:
-    """Returns the statements that the inboxes of all languages share, by their names."""
-    text = (files("checkback") / "sql" / dialect / "inbox.sql").read_text("utf-8")
-    sections = (section.partition("\n") for section in text.split("-- name: ")[1:])
-    return {name: re.sub(r"(?m)^--.*", "", sql).strip() for name, _, sql in sections}
 
 
 @lru_cache

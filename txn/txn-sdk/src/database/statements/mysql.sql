@@ -1,4 +1,5 @@
--- The SDK's statements on MySQL and MariaDB. statements.rs describes the format. A marker's state is 1, and a tombstone's is 2.
+-- The SDK's statements on MySQL and MariaDB. A marker's state is 1, and a tombstone's is 2.
+-- statements.rs lists the names and describes the format. `none` says that this database does not need a statement.
 --
 -- No request has a further statement behind a write. If Galera aborts a transaction between two statements of one request, it
 -- reports no error, and the remaining ones commit by themselves.
@@ -366,3 +367,30 @@ SELECT consumer_group, retention_ms FROM $schema.checkback_inbox_group
 -- name: set_retention
 INSERT INTO $schema.checkback_inbox_group (consumer_group, retention_ms) VALUES ($group, $retention_ms)
 ON DUPLICATE KEY UPDATE retention_ms = VALUES(retention_ms)
+
+-- name: relax_commit
+none
+
+-- name: switch_to_wal
+none
+
+-- name: select_subscription
+none
+
+-- name: select_row_security
+none
+
+-- name: insert_marker
+none
+
+-- name: insert_ordered_trial_row
+none
+
+-- name: begin_inbox_probe
+none
+
+-- name: insert_inbox_probe
+none
+
+-- name: end_inbox_probe
+none

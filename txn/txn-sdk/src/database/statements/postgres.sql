@@ -1,4 +1,5 @@
--- The SDK's statements on PostgreSQL. statements.rs describes the format. A marker's state is 1, and a tombstone's is 2.
+-- The SDK's statements on PostgreSQL. A marker's state is 1, and a tombstone's is 2.
+-- statements.rs lists the names and describes the format. `none` says that this database does not need a statement.
 -- Without NO LOAD BALANCE, Pgpool-II may send a query to a standby that lags.
 
 -- name: begin_user
@@ -331,3 +332,63 @@ AND coalesce(subscription_id = $subscription_id AND created_ms >= $start AND cre
 -- name: set_retention
 INSERT INTO $schema.checkback_inbox_group (consumer_group, retention_ms) VALUES ($group, $retention_ms)
 ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = excluded.retention_ms
+
+-- name: release_guard
+none
+
+-- name: begin_cleanup
+none
+
+-- name: switch_to_wal
+none
+
+-- name: restart
+none
+
+-- name: select_innodb
+none
+
+-- name: select_features
+none
+
+-- name: insert_barrier_row
+none
+
+-- name: delete_barrier_row
+none
+
+-- name: unlock_migrations
+none
+
+-- name: check_writes
+none
+
+-- name: select_order_keys
+none
+
+-- name: select_locked_order_keys
+none
+
+-- name: stage_order_keys
+none
+
+-- name: update_order_keys
+none
+
+-- name: lock_outbox_key
+none
+
+-- name: insert_locked_outbox_row
+none
+
+-- name: find_old_outbox_key
+none
+
+-- name: delete_old_outbox_keys
+none
+
+-- name: select_not_durable
+none
+
+-- name: select_earlier_keys
+none

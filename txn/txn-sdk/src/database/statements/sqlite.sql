@@ -1,4 +1,5 @@
--- The SDK's statements on SQLite. statements.rs describes the format. A marker's state is 1, and a tombstone's is 2.
+-- The SDK's statements on SQLite. A marker's state is 1, and a tombstone's is 2.
+-- statements.rs lists the names and describes the format. `none` says that this database does not need a statement.
 
 -- name: begin_user
 -- SQLite may roll back by itself, for example on a full disk. The savepoint is gone then.
@@ -240,3 +241,93 @@ SELECT consumer_group, retention_ms FROM checkback_inbox_group
 -- name: set_retention
 INSERT INTO checkback_inbox_group (consumer_group, retention_ms) VALUES ($group, $retention_ms)
 ON CONFLICT (consumer_group) DO UPDATE SET retention_ms = excluded.retention_ms
+
+-- name: begin_read_committed
+none
+
+-- name: begin_repeatable_read
+none
+
+-- name: begin_serializable
+none
+
+-- name: begin_cleanup
+none
+
+-- name: set_lock_timeout
+none
+
+-- name: relax_commit
+none
+
+-- name: restart
+none
+
+-- name: select_writable
+none
+
+-- name: select_primary
+none
+
+-- name: select_innodb
+none
+
+-- name: select_features
+none
+
+-- name: select_subscription
+none
+
+-- name: select_row_security
+none
+
+-- name: insert_barrier_row
+none
+
+-- name: delete_barrier_row
+none
+
+-- name: unlock_migrations
+none
+
+-- name: insert_marker
+none
+
+-- name: select_order_keys
+none
+
+-- name: select_locked_order_keys
+none
+
+-- name: lock_outbox_key
+none
+
+-- name: insert_locked_outbox_row
+none
+
+-- name: find_old_outbox_key
+none
+
+-- name: delete_old_outbox_keys
+none
+
+-- name: insert_ordered_trial_row
+none
+
+-- name: select_unlocked_rows
+none
+
+-- name: begin_inbox_probe
+none
+
+-- name: insert_inbox_probe
+none
+
+-- name: end_inbox_probe
+none
+
+-- name: select_not_durable
+none
+
+-- name: select_earlier_keys
+none

@@ -5,12 +5,12 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.util.Collections;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.regex.Pattern;
 import org.springframework.core.io.ClassPathResource;
+import org.springframework.util.Assert;
 
 /** The inbox's statements for one kind of database. The libraries of all languages share their files. */
 enum Dialect {
@@ -27,19 +27,15 @@ enum Dialect {
         }
     }
 
-    private record Key(String name, int rows) {}
+    private record Key(InboxStatement name, int rows) {}
 
-    private final Map<String, String> templates = new HashMap<>();
+    private final Map<InboxStatement, String> templates;
     /** Has at most one entry of a statement for each size of a batch. */
     private final Map<Key, Sql> statements = new ConcurrentHashMap<>();
 
     Dialect(String file) {
         try {
-            var sections = new ClassPathResource(file, Dialect.class).getContentAsString(UTF_8).split("-- name: ");
-            for (var section : List.of(sections).subList(1, sections.length)) {
-                var parts = section.split("\n", 2);
-                templates.put(parts[0], parts[1].replaceAll("(?m)^--.*", "").strip());
-            }
+            templates = InboxStatement.parse(file, new ClassPathResource(file, Dialect.class).getContentAsString(UTF_8));
         } catch (IOException cause) {
             throw new UncheckedIOException(cause);
         }
@@ -56,9 +52,11 @@ enum Dialect {
         };
     }
 
-    Sql statement(String name, int rows) {
+    /** Fails for a statement that this database does not need. */
+    Sql statement(InboxStatement name, int rows) {
         return statements.computeIfAbsent(new Key(name, rows), key -> {
             var template = templates.get(name);
+            Assert.state(template != null, () -> this + " does not need the statement " + name.nameInFile());
             var parameters = PARAMETER.matcher(template).results().map(found -> found.group(1)).toList();
             var text = REPEATED_PART.matcher(PARAMETER.matcher(template).replaceAll("?"))
                     .replaceAll(part -> String.join(", ", Collections.nCopies(rows, part.group(1))));

@@ -99,8 +99,8 @@ final class InboxDatabase {
         }
         var status = transact(call, TransactionDefinition.withDefaults(), jdbc -> {
             // This matches no row, but needs the table and a writable server.
-            execute(jdbc, "retain", List.of(Map.of("row_key", new byte[0], "born_ms", 0L)));
-            if (query(jdbc, "durable", List.of(), (row, index) -> true).isEmpty()) {
+            execute(jdbc, InboxStatement.RETAIN, List.of(Map.of("row_key", new byte[0], "born_ms", 0L)));
+            if (query(jdbc, InboxStatement.DURABLE, List.of(), (row, index) -> true).isEmpty()) {
                 throw new DatabaseUnavailableException(
                         "the database could lose commits in a power cut or a failover: see docs/reference/guarantees.md", null);
             }
@@ -137,9 +137,9 @@ final class InboxDatabase {
     Set<ByteBuffer> confirm(InboxCall call, List<InboxRow> rows, Collection<Commit> commits) {
         return transact(call, TransactionDefinition.withDefaults(), jdbc -> {
             if (database.dialect() == Dialect.POSTGRESQL) {
-                execute(jdbc, "prefer_index", List.of());
+                execute(jdbc, InboxStatement.PREFER_INDEX, List.of());
             }
-            var keys = query(jdbc, "select", parametersOf(rows), (row, index) -> ByteBuffer.wrap(row.getBytes(1)));
+            var keys = query(jdbc, InboxStatement.SELECT, parametersOf(rows), (row, index) -> ByteBuffer.wrap(row.getBytes(1)));
             var first = readStatus(jdbc);
             var status = first;
             for (long pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, 200)) {
@@ -161,14 +161,14 @@ final class InboxDatabase {
 
     private String findSchema(JdbcTemplate jdbc) {
         if (database.dialect() == Dialect.POSTGRESQL) {
-            var only = query(jdbc, "only_schema", List.of(), (row, index) -> row.getString(1));
+            var only = query(jdbc, InboxStatement.ONLY_SCHEMA, List.of(), (row, index) -> row.getString(1));
             if (!only.isEmpty()) {
                 return only.get(0);
             }
-            execute(jdbc, "default_role", List.of());
-            execute(jdbc, "default_path", List.of());
+            execute(jdbc, InboxStatement.DEFAULT_ROLE, List.of());
+            execute(jdbc, InboxStatement.DEFAULT_PATH, List.of());
         }
-        var found = query(jdbc, "schema", List.of(), (row, index) -> row.getString(1));
+        var found = query(jdbc, InboxStatement.SCHEMA, List.of(), (row, index) -> row.getString(1));
         if (found.isEmpty()) {
             throw new DatabaseUnavailableException("checkback_inbox is missing: " + Database.MIGRATION_ADVICE
                     + ". If several schemas have it, set the search_path in the connection's options or on its role", null);
@@ -179,24 +179,24 @@ final class InboxDatabase {
     /** Returns false for a duplicate. */
     private boolean insertAndHandle(InboxCall call, JdbcTemplate jdbc, List<InboxRow> rows, Runnable handler, Duration timeout) {
         if (database.dialect() == Dialect.MYSQL) {
-            runAfterEnd(jdbc.execute((Connection it) -> it), Dialect.MYSQL.statement("end", 0).text());
+            runAfterEnd(jdbc.execute((Connection it) -> it), Dialect.MYSQL.statement(InboxStatement.END, 0).text());
         }
-        execute(jdbc, "begin", List.of(Map.of("timeout_ms", timeout.toMillis())));
+        execute(jdbc, InboxStatement.BEGIN, List.of(Map.of("timeout_ms", timeout.toMillis())));
         var parameters = parametersOf(rows);
         call.isInserting = true;
-        int inserted = execute(jdbc, "insert", parameters);
+        int inserted = execute(jdbc, InboxStatement.INSERT, parameters);
         call.isInserting = false;
         if (inserted < rows.size()) {
             if (rows.size() > 1) {
                 // No portable statement says which rows an insert has skipped, so the caller splits the batch.
                 throw new RejectedBatchException("the batch has a duplicate");
             }
-            execute(jdbc, "retain", parameters);
+            execute(jdbc, InboxStatement.RETAIN, parameters);
             return false;
         }
         requireRemembered(jdbc, Collections.min(rows, Comparator.comparingLong(InboxRow::bornMs)));
         if (database.dialect() == Dialect.POSTGRESQL) {
-            execute(jdbc, "guard", List.of());
+            execute(jdbc, InboxStatement.GUARD, List.of());
         }
         call.extend(timeout);
         call.hasRunHandler = true;
@@ -206,7 +206,7 @@ final class InboxDatabase {
             throw new CheckbackException("the handler has exceeded its timeout of " + timeout.toSeconds() + " s");
         }
         try {
-            if (execute(jdbc, "release", parameters) != rows.size() && database.dialect() != Dialect.POSTGRESQL) {
+            if (execute(jdbc, InboxStatement.RELEASE, parameters) != rows.size() && database.dialect() != Dialect.POSTGRESQL) {
                 throw new CheckbackException(ENDED_EARLY);
             }
         } catch (DataAccessException cause) {
@@ -220,7 +220,7 @@ final class InboxDatabase {
         if (System.currentTimeMillis() - oldest.bornMs() < RECENT_MS) {
             return;
         }
-        for (long horizonMs : query(jdbc, "horizon", parametersOf(List.of(oldest)), (row, index) -> row.getLong(1))) {
+        for (long horizonMs : query(jdbc, InboxStatement.HORIZON, parametersOf(List.of(oldest)), (row, index) -> row.getLong(1))) {
             throw new RejectedBatchException("the message is older than the inbox's horizon (born_ms " + oldest.bornMs()
                     + ", horizon_ms " + horizonMs + "), so it may have had its effect: to handle it anyway,"
                     + " set allow_until_ms in checkback_inbox_horizon for subscription_id " + oldest.subscriptionId());
@@ -230,7 +230,7 @@ final class InboxDatabase {
     /** Fails unless the server is a primary whose synchronous standbys are connected. */
     private ServerStatus readStatus(JdbcTemplate jdbc) {
         long nowNanos = System.nanoTime();
-        var found = query(jdbc, "status", List.of(), (row, index) -> {
+        var found = query(jdbc, InboxStatement.STATUS, List.of(), (row, index) -> {
             if (row.getLong("is_primary") != 1) {
                 throw new DatabaseUnavailableException("the server is read-only", null);
             }
@@ -319,7 +319,7 @@ final class InboxDatabase {
     }
 
     /** Returns the number of changed rows. */
-    private int execute(JdbcTemplate jdbc, String name, List<Map<String, Object>> rows) {
+    private int execute(JdbcTemplate jdbc, InboxStatement name, List<Map<String, Object>> rows) {
         var sql = database.dialect().statement(name, rows.size());
         return jdbc.execute(sql.in(schema.get()), (PreparedStatement statement) -> {
             bind(statement, sql, rows);
@@ -328,7 +328,7 @@ final class InboxDatabase {
         });
     }
 
-    private <T> List<T> query(JdbcTemplate jdbc, String name, List<Map<String, Object>> rows, RowMapper<T> mapper) {
+    private <T> List<T> query(JdbcTemplate jdbc, InboxStatement name, List<Map<String, Object>> rows, RowMapper<T> mapper) {
         var sql = database.dialect().statement(name, rows.size());
         return jdbc.query(sql.in(schema.get()), statement -> bind(statement, sql, rows), mapper);
     }
@@ -340,7 +340,11 @@ final class InboxDatabase {
                 if (row.get(name) instanceof Long number) {
                     statement.setLong(++index, number);
                 } else {
-                    statement.setBytes(++index, (byte[]) row.get(name));
+                    var bytes = (byte[]) row.get(name);
+                    if (bytes == null && !row.containsKey(name)) {
+                        throw new IllegalStateException("no value is named " + name + " in " + sql.text());
+                    }
+                    statement.setBytes(++index, bytes);
                 }
             }
         }

@@ -1,0 +1,75 @@
+package io.checkback.spring;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.util.EnumSet;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+
+/** Which files of statements the inbox accepts. */
+class InboxStatementTest {
+    private static final String END = "-- name: end\nnone\n";
+    private static final String GUARD = "-- name: guard\nSELECT 1\n";
+
+    @Test
+    void fileOfEachDatabaseLoads() {
+        for (var dialect : Dialect.values()) {
+            assertEquals(List.of("row_key"), dialect.statement(InboxStatement.SELECT, 1).parameters(), dialect.name());
+        }
+    }
+
+    @Test
+    void unneededStatementCannotRun() {
+        assertThrows(IllegalStateException.class, () -> Dialect.MYSQL.statement(InboxStatement.GUARD, 0));
+    }
+
+    @Test
+    void sqlHasNoCommentsAndNoneHasNoSql() {
+        var texts = parse("-- A header.\n-- name: guard\n-- A reason.\nSELECT 1\n  FROM t\n\n" + END);
+        assertEquals("SELECT 1\n  FROM t", texts.get(InboxStatement.GUARD));
+        assertFalse(texts.containsKey(InboxStatement.END));
+    }
+
+    @Test
+    void fileIsRejectedWhenAStatementIsMissing() {
+        assertRejected("end", GUARD);
+    }
+
+    @Test
+    void fileIsRejectedWhenAStatementHasOnlyComments() {
+        assertRejected("guard", "-- name: guard\n-- A reason.\n  -- SELECT 1\n" + END);
+    }
+
+    @Test
+    void fileIsRejectedWhenANameIsMisspelled() {
+        assertRejected("gaurd", "-- name: gaurd\nSELECT 1\n" + END);
+    }
+
+    @Test
+    void fileIsRejectedWhenANameIsRepeated() {
+        assertRejected("guard", GUARD + END + GUARD);
+    }
+
+    @Test
+    void fileIsRejectedWhenSqlPrecedesTheFirstName() {
+        assertRejected("BEGIN", "BEGIN\n" + GUARD + END);
+    }
+
+    private static void assertRejected(String nameAtFault, String guardAndEnd) {
+        var message = assertThrows(CheckbackException.class, () -> parse(guardAndEnd)).getMessage();
+        assertTrue(message.contains("`" + nameAtFault + "`"), message);
+    }
+
+    /** Adds all other statements, and parses the text. */
+    private static Map<InboxStatement, String> parse(String guardAndEnd) {
+        var text = new StringBuilder(guardAndEnd);
+        for (var other : EnumSet.complementOf(EnumSet.of(InboxStatement.GUARD, InboxStatement.END))) {
+            text.append("-- name: ").append(other.nameInFile()).append("\nSELECT 1\n");
+        }
+        return InboxStatement.parse("test.sql", text.toString());
+    }
+}
