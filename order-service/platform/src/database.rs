@@ -115,8 +115,8 @@ pub async fn snapshot(db: &DatabaseConnection) -> Result<DatabaseTransaction, Db
     begin_uncancellable(db, TransactionOptions { isolation_level, ..TransactionOptions::default() }).await
 }
 
-/// Begins in a task, which continues when a client disconnects and its request is dropped. sqlx does not roll back a `BEGIN` of MySQL
-/// whose response nobody waited for. The next user of that connection would read old rows, and commit nothing.
+/// Begins in a task, which continues when a client disconnects and its request is dropped. sqlx 0.9.1 does not roll back a
+/// `BEGIN` of MySQL whose response nobody waited for. The next user of that connection would read old rows, and commit nothing.
 async fn begin_uncancellable(
     db: &DatabaseConnection,
     options: TransactionOptions,

@@ -33,7 +33,7 @@ pub fn tags_code(tag: Option<&str>) -> i64 {
 }
 
 /// Reads a boolean like `Boolean.parseBoolean`: `true` in any case is true. In addition, `1` is true, which Java reads
-/// as false. The official C++ client writes `1`, and its batches would otherwise be stored as one message.
+/// as false. The official C++ client 2.1.8 writes `1`, so Apache 5.5.0 stores its batch as one message.
 #[must_use]
 pub fn boolean(text: &str) -> bool {
     text == "1" || text.eq_ignore_ascii_case("true")

@@ -39,7 +39,7 @@ async fn copy(
     end: LogOffset,
 ) -> Result<Infallible, ReplicationConnectionError> {
     let min = master.store.min_local();
-    // Apache's master begins with its last file here, so that its new slaves lack the older messages.
+    // A master of Apache 5.5.0 begins with its last file here, so that its new slaves lack the older messages.
     let from = if end == LogOffset::ZERO { min } else { end };
     ReplicationConnectionError::check_end(from, min, master.store.durable())?;
     info!(%slave, %from, "a slave is connected");

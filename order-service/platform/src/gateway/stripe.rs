@@ -110,7 +110,7 @@ impl GatewayClient {
     pub async fn cancel(&self, id: &str) -> Result<PaymentReport, GatewayError> {
         // It has no idempotency key, because Stripe would repeat a rejection after the payment has become cancellable.
         let request = self.request(Method::POST, &format!("payment_intents/{id}/cancel"));
-        // Even a POST without parameters needs the content type of a form.
+        // For stripe-mock 0.208.0, even a POST without parameters needs the content type of a form.
         match self.send::<PaymentIntent>(request.form(&())).await {
             Ok(intent) => Ok(intent.into_report(&[])),
             Err(GatewayError::Rejected(_)) => self.payment(id).await,

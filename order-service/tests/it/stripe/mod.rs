@@ -77,7 +77,8 @@ async fn watch_statuses(upstream: String) -> (String, Arc<Mutex<Vec<u16>>>) {
     (url, statuses)
 }
 
-/// localstripe has no redirects, and sends no webhooks about refunds.
+/// localstripe 1.15.10 has no redirects, and sends no webhooks about refunds. It ignores a refund's `Idempotency-Key`,
+/// so this test repeats no refund.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Stripe's test programs"]
 async fn shop_takes_and_refunds_payments_at_localstripe() {

@@ -17,6 +17,8 @@ use crate::{
 };
 
 const WAIT: Duration = Duration::from_secs(180);
+/// Apache 5.5.0 records a verdict up to `transactionOpBatchInterval` late, and a check in that gap delivers the
+/// message twice.
 const CONFIGURATION: &str = "\
 flushDiskType=SYNC_FLUSH
 mappedFileSizeCommitLog=67108864

@@ -165,6 +165,7 @@ async fn polls_do_not_read_rows_that_wait<D: TestDatabase>(engine: DatabaseEngin
 }
 
 /// The statistics of a vacuumed table can say that it is empty, and all its indexes then look equally cheap to the planner.
+/// A generic plan of PostgreSQL 15 may then scan all of an index that ends in `seq`, once for each number.
 #[cfg(feature = "server-tests")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]

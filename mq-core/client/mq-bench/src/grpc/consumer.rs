@@ -19,7 +19,7 @@ use crate::report::BenchmarkReport;
 use crate::run::WorkerSet;
 use crate::unix_ms;
 
-/// The shortest poll that Apache's proxy allows.
+/// The shortest poll that Apache's proxy 5.5.0 allows. It rejects a call whose deadline comes sooner.
 const READER_POLL_TIME: Duration = Duration::from_secs(5);
 /// The poll of a push consumer.
 const IDLE_POLL_TIME: Duration = Duration::from_secs(20);

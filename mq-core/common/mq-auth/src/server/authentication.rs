@@ -129,7 +129,8 @@ impl UserTable {
                 let is_old = command.version <= LAST_OLD_VERSION;
                 let mut fields =
                     signed_fields(fields_of(command).filter(|(name, _)| !(is_old && *name == UNIQUE_KEY_QUERY_FIELD)));
-                // With binary headers, the Java client writes the fields of a signed send or pull twice, and signs them once.
+                // With binary headers, the Java client 5.5.0 writes the fields of a signed send or pull twice, and
+                // signs them once.
                 fields.dedup();
                 if fields.windows(2).any(|pair| pair[0].0 == pair[1].0) {
                     return Err(Malformed("a field has two values"));

@@ -96,7 +96,7 @@ pub struct BrokerConsumeStats {
     pub total_inflight_diff: u64,
 }
 
-/// Apache's sums of differences can be negative: it subtracts the committed offsets also where it knows no pull.
+/// Apache's sums of differences can be negative: 5.5.0 subtracts the committed offsets also where it knows no pull.
 fn at_least_zero<'de, D: serde::Deserializer<'de>>(number: D) -> Result<u64, D::Error> {
     Ok(u64::try_from(i64::deserialize(number)?).unwrap_or(0))
 }

@@ -276,6 +276,7 @@ const REPLICATION: &[Setting] = &[
     ),
     setting("minInSyncReplicas", "1", NextStart, &ConfigField(|c| &mut c.replication.min_replicas, REPLICAS))
         .help("While fewer replicas are in sync, a master rejects sends. The master counts as one."),
+    // With the defaults of Apache 5.5.0, a producer never gets FLUSH_SLAVE_TIMEOUT, although its message is stored.
     setting("slaveTimeout", "2500", NextStart, &ConfigField(|c| &mut c.replication.slave_timeout, MILLISECONDS)).help(
         "A `SYNC_MASTER` responds with an error once a request has waited this long. RocketMQ's default is 3000, when \
          clients have just timed out.",

@@ -134,7 +134,7 @@ pub(super) fn json_with_object_keys(value: impl Serialize) -> ResponseResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ErrorFormat {
     Code,
-    /// Go's client takes every response to a send-back for success, and drops its message. It keeps the message after a
+    /// Go's client 2.1.2 takes every response to a send-back for success, and drops its message. It keeps it after a
     /// timeout. So an error gets the inverted `opaque`, which the client ignores and a forwarding slave recognizes.
     InvertedOpaque,
     /// Java 4.x takes every error code of an offset query for "no offset", and skips or repeats messages. So a

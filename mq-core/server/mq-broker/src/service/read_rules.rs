@@ -116,7 +116,7 @@ pub(crate) fn begin(
 }
 
 /// Returns the first offset of a young queue: an empty one, or one whose first message is local and may be in memory.
-/// Apache looks at offset 0, but our queues continue their offsets when a topic is deleted and created again.
+/// Apache 5.5.0 looks at offset 0, but our queues continue their offsets when a topic is deleted and created again.
 pub(crate) fn young_queue_start(log: &Log, topic: &str, queue: QueueId) -> Result<Option<QueueOffset>, BrokerError> {
     // An empty queue needs a start offset, too. Otherwise the client would ask for the queue's end in a second request,
     // and skip a message that arrives between the two.

@@ -74,7 +74,7 @@ fn consumer_policy(group: &SubscriptionGroupConfig, agent: Option<&v2::Ua>) -> v
         RetryPolicy::Exponential { initial_ms, max_ms, multiplier } => {
             exponential(initial_ms, max_ms, multiplier as f32)
         }
-        // Node's client drops a list of pauses, and then makes a dead letter of a message that has failed once.
+        // Node's client 1.0.8 drops a list of pauses, and then makes a dead letter of a message that has failed once.
         RetryPolicy::Customized { next_ms } if node_version.is_some() => {
             let pauses = next_ms.into_iter();
             exponential(pauses.clone().min().unwrap_or(0), pauses.max().unwrap_or(0), 2.0)
@@ -86,7 +86,7 @@ fn consumer_policy(group: &SubscriptionGroupConfig, agent: Option<&v2::Ua>) -> v
     v2::RetryPolicy { max_attempts: group.retry_max_times.max(0).saturating_add(1), strategy: Some(strategy) }
 }
 
-/// Node's client up to 1.0.8 takes the seconds of a pause for milliseconds (`findings/rocketmq-node-retries-too-soon.sh`).
+/// Node's client up to 1.0.8 takes the seconds of a pause for milliseconds.
 /// A later version is not assumed to, because a wrong guess would turn a pause of an hour into weeks.
 fn reads_seconds_as_millis(node_version: &str) -> bool {
     node_version.strip_prefix("1.0.").and_then(|patch| patch.parse::<u32>().ok()).is_some_and(|patch| patch <= 8)

@@ -153,7 +153,7 @@ func retry(s *fixture) error {
 	return attempts.becomes("0", "1", "2")
 }
 
-// This client takes any response to a send-back for success: findings/rocketmq-go-send-back-ignores-errors.sh.
+// The client 2.1.2 takes any response to a send-back for success, and commits the offset behind the message.
 func rejectedRetry(s *fixture) error {
 	if err := sendAll(s, []string{"kept"}); err != nil {
 		return err

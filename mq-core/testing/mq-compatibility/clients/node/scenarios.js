@@ -44,7 +44,7 @@ async function retry(fixture) {
   const attempts = [];
   await fixture.consumes(message => {
     attempts.push([message.topic, message.body.toString(), message.reconsumeTimes]);
-    // Not `ACTION_RETRY`, because this client ignores it for redelivered messages.
+    // Not `ACTION_RETRY`, because ali-ons 3.12.0 ignores it for redelivered messages.
     if (attempts.length < 3) {
       throw new Error('not yet');
     }

@@ -29,7 +29,8 @@ use tempfile::TempDir;
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// The delay of a timer message that the second broker has to deliver. On a slow machine the first one may deliver it.
 const TIMER_DELAY: Duration = Duration::from_secs(30);
-/// Both brokers need the same file lengths in their configuration.
+/// Both brokers need the same file lengths in their configuration. Apache 5.5.0 records a verdict up to
+/// `transactionOpBatchInterval` late, and a check in that gap delivers the message twice.
 const CONFIGURATION: &str = "\
 brokerName=broker-a
 mappedFileSizeCommitLog=16777216

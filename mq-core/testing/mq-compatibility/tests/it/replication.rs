@@ -15,7 +15,8 @@ use mq_lab::pair::{MasterSlavePair, PairOptions, ReplicaProcess};
 use self::load::{SendHistory, SenderThread, TOPIC};
 
 /// The load fills several files. With `inSyncReplicas=2`, both kinds of broker return SEND_OK only for a message that
-/// the slave has.
+/// the slave has. Apache 5.5.0 records a verdict up to `transactionOpBatchInterval` late, and a check in that gap
+/// delivers the message twice.
 const CONFIGURATION: &str = "\
 mappedFileSizeCommitLog=1048576
 mappedFileSizeConsumeQueue=60000

@@ -24,7 +24,8 @@ use super::{BrokerSettingsPreset, IssueReplayResult, ReplayHarness, ScenarioOutc
 use crate::java;
 
 pub const UNREPLICATED: &str = "#3885 #7709";
-/// The master is one of the two.
+/// The master is one of the two. With its default `slaveTimeout`, Apache 5.5.0 responds after a client's default timeout.
+/// It records a verdict up to `transactionOpBatchInterval` late, and a check in that gap delivers the message twice.
 const REPLICA_MISSING: &str =
     "brokerRole=SYNC_MASTER\ninSyncReplicas=2\nslaveTimeout=200\ntransactionOpBatchInterval=50\n";
 const REPLICA_BACK: &str = "inSyncReplicas=1\n";

@@ -1,4 +1,4 @@
-//! Builds that a test starts. `findings/ring-rebuilds-under-nested-cargo.sh` shows why their environment matters.
+//! Builds that a test starts. `cargo_command` explains why their environment matters.
 
 use std::fs;
 use std::process::Command;

@@ -43,7 +43,8 @@ pub(super) async fn compare_logs(store: &Store, master: &mut MasterClient) -> Re
 /// begins again.
 async fn begin_log(store: &Store, master: &mut MasterClient, mut start: LogOffset) -> Result<(), FollowError> {
     let mut first = Bytes::new();
-    // Asking for offset 0 lets the master choose, and Apache's sends only its last file. The first record avoids that.
+    // Asking for offset 0 lets the master choose, and Apache 5.5.0 sends only its last file.
+    // The first record avoids that.
     if start == LogOffset::ZERO {
         match master.record(start).await? {
             Some(record) => first = record,

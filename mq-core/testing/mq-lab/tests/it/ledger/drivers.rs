@@ -86,8 +86,8 @@ async fn write_bookings(service: &mut ServiceProcess, language: &str, shards: Ra
     }
 }
 
-/// Each entry has a savepoint, and `undo` rolls back the last one. An earlier one could deadlock on MySQL, where a rollback
-/// to a savepoint leaves gap locks.
+/// Each entry has a savepoint, and `undo` rolls back the last one. An earlier one could deadlock on MySQL 9.6.0, where a
+/// rollback to a savepoint leaves gap locks.
 fn random_booking(language: &str, shard: u32) -> String {
     let mut accounts: Vec<u32> = (0..random_range(1..=MAX_ENTRIES)).map(|_| random_account(shard)).collect();
     // Opposite orders of row locks would deadlock.

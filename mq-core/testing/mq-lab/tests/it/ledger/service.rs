@@ -298,7 +298,7 @@ impl Booking {
     async fn write_in_own_transaction(&self, txn: &Producer, database: &DatabaseConnection) -> Result<()> {
         let tx = database.begin().await?;
         for (index, entry) in self.entries.iter().enumerate() {
-            // The outbox's writers must not deadlock, and on MySQL a rollback to a savepoint leaves gap locks.
+            // The outbox's writers must not deadlock, and on MySQL 9.6.0 a rollback to a savepoint leaves gap locks.
             let may_roll_back = self.mode == PublishMode::HalfMessages || index + 1 == self.entries.len();
             let has_savepoint = self.method == PublishMethod::Savepoints && may_roll_back;
             let savepoint = if has_savepoint { Some(tx.begin().await?) } else { None };
