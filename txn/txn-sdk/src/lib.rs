@@ -111,6 +111,7 @@ mod database;
 mod decision;
 pub mod failpoints;
 mod id;
+mod inbox;
 mod marker;
 mod metrics;
 pub mod migrations;

@@ -11,11 +11,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::mode::{DeliveryBackend, DeliveryError};
 use super::{BoxedHandler, Consumer, ConsumerCounters, DeliveryResult, HandlerError, Inbox, InboxError};
-use super::{
-    admission::new_messages, availability, conflict, horizon::InboxCleaner, identity::InboxMatch, shard::InboxShard,
-};
+use super::{admission::new_messages, availability, conflict, identity::InboxMatch, shard::InboxShard};
 use crate::database::{Database, DatabaseError, Engine, UserTransaction, write_barrier};
 use crate::failpoints::reach;
+use crate::inbox::InboxCleaner;
 use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
 
 /// How long a rollback may wait behind a statement that the handler has abandoned.

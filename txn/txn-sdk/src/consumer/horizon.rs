@@ -1,27 +1,14 @@
-//! What an inbox has forgotten. Each message that a group has acknowledged either has a row, or was born before the horizon
-//! of its topic. The cleaner raises the horizon before it deletes rows, and the inbox rejects a message before the horizon.
-//!
-//! The horizon follows the messages that the group has handled, not the clock. So a group that is behind loses nothing.
-
-use std::{collections::HashMap, sync::Arc, time::Duration};
+//! Rejects a message that the inbox may have forgotten: one that was born before the horizon of its topic. The
+//! [cleaner](crate::inbox::InboxCleaner) raises that horizon.
 
 use mq_client::{ReceivedMessage, property};
 use mq_protocol::ids::UnixMillis;
-use tokio_util::sync::CancellationToken;
 
 use super::InboxError;
-use crate::cleanup::{self, DueRows};
 use crate::clock;
-use crate::database::{DatabaseError, SdkPool, SqlTransaction};
-use crate::metrics::CleanupLag;
-use crate::tables::GroupId;
-use crate::tables::expiry::{ExpiringRows, STEP_ROWS};
+use crate::database::SqlTransaction;
 use crate::tables::inbox::{self, SubscriptionId};
 
-pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-pub(super) const DEFAULT_DELETE_DELAY: Duration = Duration::from_secs(60);
-/// Rows stay for at least this long. So every horizon is at least half of it in the past, whatever the cleaner's clock says.
-const MIN_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// A message that was born this close to the present is after every horizon, so its delivery needs no query.
 const RECENT_MS: u64 = 3600 * 1000;
 
@@ -50,99 +37,5 @@ pub(super) async fn require_remembered(
     match inbox::select_horizon(tx, subscription, now).await? {
         Some(horizon) if born < horizon => Err(InboxError::TooOld { subscription_id: subscription.0, born, horizon }),
         _ => Ok(()),
-    }
-}
-
-/// Deletes old inbox rows.
-pub(crate) struct InboxCleaner {
-    pub(super) pool: SdkPool,
-    /// Empty: all groups.
-    pub(super) groups: Vec<GroupId>,
-    /// `None`: the retention that each group has stored.
-    pub(super) retention: Option<Duration>,
-    /// The pause between raising horizons and deleting rows. With REPEATABLE READ, a transaction of PostgreSQL that began
-    /// before the raise reads the old horizon. The pause lets its insert still find the row.
-    pub(super) delete_delay: Duration,
-    pub(super) lag: Arc<CleanupLag>,
-}
-
-impl InboxCleaner {
-    pub(crate) fn for_relay(pool: SdkPool, groups: &[String], lag: Arc<CleanupLag>) -> Self {
-        Self {
-            pool,
-            groups: groups.iter().map(GroupId::of).collect(),
-            retention: None,
-            delete_delay: DEFAULT_DELETE_DELAY,
-            lag,
-        }
-    }
-
-    pub(crate) async fn run_until(self, shutdown: CancellationToken) {
-        let rounds = async {
-            loop {
-                cleanup::wait_for_next_round().await;
-                self.round().await;
-            }
-        };
-        shutdown.run_until_cancelled(rounds).await;
-    }
-
-    pub(crate) async fn round(&self) {
-        cleanup::report_round(self.clean(clock::now()).await, &self.lag);
-    }
-
-    /// Raises the horizons, waits for `delete_delay`, and deletes the rows that are too old at `now`. Returns their number.
-    pub(super) async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
-        let only_group = if let [group] = self.groups[..] { Some(group) } else { None };
-        let mut subscriptions = inbox::list_subscriptions(&mut self.pool.reader(), only_group).await?;
-        subscriptions.retain(|subscription| self.groups.is_empty() || self.groups.contains(&subscription.group()));
-        let stored = match self.retention {
-            Some(_) => HashMap::new(),
-            None => inbox::select_retentions(&mut self.pool.reader()).await?,
-        };
-        let mut due = Vec::new();
-        for of_group in Vec::from_iter(subscriptions.chunk_by(|one, other| one.group() == other.group())) {
-            let retention = self.retention.or(stored.get(&of_group[0].group()).copied()).unwrap_or(DEFAULT_RETENTION);
-            let Some(cutoff) = self.cutoff(of_group, retention, now).await? else { continue };
-            for subscription in of_group {
-                due.extend(self.raise_horizon(*subscription, cutoff).await?);
-            }
-        }
-        if !due.is_empty() {
-            tokio::time::sleep(self.delete_delay).await;
-        }
-        cleanup::delete_in_steps(&self.pool, due, &self.lag).await
-    }
-
-    /// Moves the horizon past the messages of the last rows before the cutoff. An earlier row with a younger message waits for a
-    /// later clean-up. A message counts as born no later than its row, so a sender's wrong clock cannot push the horizon ahead.
-    async fn raise_horizon(
-        &self,
-        subscription: SubscriptionId,
-        cutoff: UnixMillis,
-    ) -> Result<Option<DueRows>, DatabaseError> {
-        let last_rows = inbox::select_newest(&mut self.pool.reader(), subscription, cutoff, STEP_ROWS).await?;
-        let Some(youngest) = last_rows.iter().map(|row| row.born.min(row.created)).max() else { return Ok(None) };
-        let horizon = UnixMillis(youngest.0 + 1);
-        inbox::raise_horizon(&mut self.pool.writer(), subscription, horizon).await?;
-        Ok(Some(DueRows { rows: ExpiringRows::Inbox { subscription, horizon }, span: UnixMillis(0)..cutoff }))
-    }
-
-    /// Returns the time before which rows are too old: half the retention before the newest row that is itself half the
-    /// retention old. For a busy group that is the retention before `now`. It stands still for a group that has stopped, and
-    /// for half the retention after its return, in which the group catches up with its slowest queue and its retries.
-    async fn cutoff(
-        &self,
-        of_group: &[SubscriptionId],
-        retention: Duration,
-        now: UnixMillis,
-    ) -> Result<Option<UnixMillis>, DatabaseError> {
-        let half = retention.max(MIN_RETENTION) / 2;
-        let mut newest = None;
-        for subscription in of_group {
-            let rows = inbox::select_newest(&mut self.pool.reader(), *subscription, now.minus(half), 1).await?;
-            newest = newest.max(rows.first().map(|row| row.created));
-        }
-        Ok(newest.map(|created| created.minus(half)))
     }
 }

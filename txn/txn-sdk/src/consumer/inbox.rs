@@ -7,11 +7,11 @@ use mq_client::{InboxStatus, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 
 use super::{
-    horizon::{DEFAULT_DELETE_DELAY, DEFAULT_RETENTION, InboxCleaner},
     identity::{DedupeKey, InboxLookupKeys, InboxMatch},
     shard::{InboxShard, ShardRouter},
 };
 use crate::database::{Database, DatabaseError, IsolationLevel, SdkPool, SqlTransactionPurpose};
+use crate::inbox::{DEFAULT_DELETE_DELAY, DEFAULT_RETENTION, InboxCleaner};
 use crate::metrics::TxnCounters;
 use crate::producer::TxnProducer;
 use crate::schema;

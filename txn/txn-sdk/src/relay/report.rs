@@ -6,7 +6,7 @@ use futures_util::{FutureExt, future::join_all};
 use mq_protocol::body::{DatabaseReport, RelayQuery, RelayReport};
 
 use super::table::{DatabaseEntry, DatabaseTable};
-use crate::consumer::search_inbox;
+use crate::inbox::search_inbox;
 use crate::producer::DatabaseReporter;
 
 pub(super) async fn report(table: Arc<DatabaseTable>, group: String, query: RelayQuery) -> RelayReport {

@@ -4,7 +4,7 @@
 use mq_client::InboxStatus;
 use mq_protocol::{body::InboxQuery, ids::UnixMillis};
 
-use super::identity::{id_in, identity, stored_key, time_and_counter};
+use super::key::{id_in, identity, stored_key, time_and_counter};
 use crate::database::{DatabaseError, SdkPool, SqlExecutor, SqlTransactionPurpose};
 use crate::schema;
 use crate::tables::inbox::{self, SubscriptionId};
