@@ -109,7 +109,9 @@ mod clock;
 mod consumer;
 mod database;
 mod decision;
+mod error;
 pub mod failpoints;
+mod half;
 mod id;
 mod inbox;
 mod marker;
@@ -131,6 +133,8 @@ pub use consumer::{
 #[cfg(feature = "sea-orm")]
 pub use database::SeaOrmTransaction;
 pub use database::{Database, DatabaseError, IsolationLevel};
+pub use error::{BuildError, CommitError, InDoubtError, TxnError};
+pub use half::checkback::CheckRequest;
 pub use id::{InvalidTransactionId, TRANSACTION_ID_PROPERTY, TransactionId};
 pub use marker::{MarkerList, MarkerOptions, MarkerStore, assign_new_identity};
 pub use metrics::MetricSample;
@@ -142,8 +146,8 @@ pub use mq_client::{
 pub use mq_client::{TlsConnector, TlsError};
 pub use outbox::{OutboxEntry, OutboxTable, PublishMode, SwitchTopicError};
 pub use producer::{
-    BuildError, CheckRequest, CommitError, CustomChecker, InDoubtError, MessageSet, NoChecker, PendingTransaction,
-    PublishReceipt, Transaction, TxnError, TxnProducer, TxnProducerBuilder, VerdictSource,
+    CustomChecker, MessageSet, NoChecker, PendingTransaction, PublishReceipt, Transaction, TxnProducer,
+    TxnProducerBuilder, VerdictSource,
 };
 pub use relay::{DEFAULT_GROUP, RelayDatabase, RelayDatabaseOptions, RelayDatabaseStatus, RelayOptions, TxnRelay};
 pub use tables::lease::OutboxBacklog;

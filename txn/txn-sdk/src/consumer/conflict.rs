@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::{HandlerError, InboxError, mode::DeliveryError};
 use crate::database::SqlErrorCode;
+use crate::error::{CommitError, TxnError};
 use crate::id::TransactionId;
-use crate::producer::{CommitError, TxnError};
 
 /// After this many new transactions, a conflict counts like any other error.
 pub(super) const MAX_RETRIES: u32 = 20;

@@ -13,9 +13,10 @@ use super::mode::{DeliveryBackend, DeliveryError};
 use super::{BoxedHandler, Consumer, ConsumerCounters, DeliveryResult, HandlerError, Inbox, InboxError};
 use super::{admission::new_messages, availability, conflict, identity::InboxMatch, shard::InboxShard};
 use crate::database::{Database, DatabaseError, Engine, UserTransaction, write_barrier};
+use crate::error::{CommitError, InDoubtError, TxnError};
 use crate::failpoints::reach;
 use crate::inbox::InboxCleaner;
-use crate::producer::{CommitError, InDoubtError, Transaction, TxnError};
+use crate::producer::Transaction;
 
 /// How long a rollback may wait behind a statement that the handler has abandoned.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{AtLeastOnce, BoxedHandler, ConsumerCounters, HandlerError, Inbox, InboxError, identity::InboxMatch};
 use crate::database::{Database, DatabaseError};
-use crate::producer::CommitError;
+use crate::error::CommitError;
 
 /// The guarantee of a [`Consumer`](super::Consumer): exactly once with an [`Inbox`], or [`AtLeastOnce`]. The trait is sealed.
 pub trait DeliveryMode: DeliveryBackend {}

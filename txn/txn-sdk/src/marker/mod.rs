@@ -1,5 +1,5 @@
 //! The marker table: one row per transaction, written inside it, and the fence that responds to checkbacks from it.
-//! It works with transaction ids only. `producer` exchanges the messages with the brokers.
+//! It works with transaction ids only. `half` exchanges the messages with the brokers.
 //!
 //! The marker of a transaction and the tombstone of a checkback have the same key, so only one of them is inserted.
 //! Tombstones stay, so that a transaction finds its tombstone however late it comes. Markers are deleted when no broker can

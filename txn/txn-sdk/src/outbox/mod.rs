@@ -1,4 +1,4 @@
-//! The rows of the outbox as messages, and an operator's commands for them. `producer` publishes the rows.
+//! The rows of the outbox as messages, and an operator's commands for them. `relay` publishes the rows.
 
 mod row;
 mod search;

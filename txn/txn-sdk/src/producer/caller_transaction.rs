@@ -4,12 +4,12 @@
 use std::slice;
 
 use super::{
-    TxnProducer,
-    error::TxnError,
-    order,
+    TxnProducer, order_locks,
     publication::{MessageSet, Publication, PublishReceipt},
+    state::Mode,
 };
 use crate::database::{CallerTransaction, Database, DatabaseError, SqlCommitError, SqlExecutor};
+use crate::error::TxnError;
 use crate::failpoints::reach;
 use crate::tables::{self, writes::SdkWrites};
 
@@ -55,7 +55,7 @@ impl<D: Database> TxnProducer<D> {
         if self.shards.len() == 1 {
             return self.send_and_mark(tx, messages).await;
         }
-        let shard = self.shard_of(tx).await.inspect_err(|_| self.shared().counters.rejected.add_one())?;
+        let shard = self.shard_of(tx).await.inspect_err(|_| self.sender().counters.rejected.add_one())?;
         shard.send_and_mark(tx, messages).await
     }
 
@@ -63,11 +63,12 @@ impl<D: Database> TxnProducer<D> {
         let tx = &mut CallerTransaction { tx, pool: self.pool() };
         let mut watch = self.shared().watched.reserve();
         let mut publication = Publication::start(self.shared(), messages)?;
-        let linked = order::lock_and_send(tx, self.pool(), self.shared(), slice::from_mut(&mut publication)).await;
+        let linked =
+            order_locks::lock_and_send(tx, self.pool(), self.sender(), slice::from_mut(&mut publication)).await;
         linked.inspect_err(|_| publication.reject())?;
         // The half message comes first, so that a marker never commits without it, whatever the caller does with an error.
         publication.prepare(publication.wait_limit()).await?;
-        let mut writes = self.shared().writes();
+        let mut writes = self.sender().writes();
         publication.add_to(&mut writes);
         // Nothing may wait between these checks and the insert. sea-orm shares a transaction between futures, so a concurrent
         // statement could roll it back meanwhile, and the marker would commit by itself.
@@ -75,9 +76,11 @@ impl<D: Database> TxnProducer<D> {
         let (receipt, guard) = publication.finish();
         watch.guard = guard;
         let inserted = writes.run(tx).await;
-        if let Some(relay) = &self.shared().relay {
+        match &self.shared().mode {
+            // The watcher sends the verdict.
+            Mode::HalfMessages => {}
             // The relay polls quickly from now on, and so finds the row soon after its commit.
-            relay.wake();
+            Mode::Outbox(relay) => relay.wake(),
         }
         inserted.map_err(|error| match error {
             SqlCommitError::Rejected(DatabaseError::DatabaseChanged) => TxnError::OtherDatabase,

@@ -3,29 +3,15 @@
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use mq_client::{CheckResponse, Message, ReceivedMessage, Verdict};
+use mq_client::{CheckResponse, Message, Verdict};
 
-use super::{
-    TxnProducer,
-    error::TxnError,
-    half::{HalfDropAction, UncommittedMessageGuard},
-    order,
-    publication::PublishReceipt,
-};
+use super::{TxnProducer, publication::PublishReceipt};
+use crate::error::TxnError;
+use crate::half::checkback::{CheckRequest, Checker};
+use crate::half::{HalfDropAction, UncommittedMessageGuard, order};
 use crate::id::TransactionId;
 use crate::marker::CHECK_TIMEOUT;
 use crate::trace;
-
-/// A checkback: how did this transaction end?
-#[derive(Clone, Debug)]
-pub struct CheckRequest {
-    /// The id that [`PendingTransaction::receipt`] returned when the transaction began.
-    pub transaction_id: TransactionId,
-    /// The half message as it was sent.
-    pub message: ReceivedMessage,
-    /// The number of earlier checks. After fifteen the broker stops asking and parks the message.
-    pub checked_times: u32,
-}
 
 /// The service's own function that responds to checkbacks.
 ///
@@ -68,6 +54,12 @@ impl CustomChecker {
     }
 }
 
+impl Checker for CustomChecker {
+    async fn check(&self, _group: &str, request: CheckRequest) -> CheckResponse {
+        self.call(request).await
+    }
+}
+
 /// A half message that waits for its verdict. If it is dropped, a checkback asks for the verdict.
 #[must_use = "dropped, it waits for a checkback"]
 pub struct PendingTransaction {
@@ -88,25 +80,25 @@ impl TxnProducer<CustomChecker> {
     /// * [`TxnError::HalfUnknown`]: a broker may have stored it. Then your check is asked about an id that you never
     ///   saw.
     pub async fn begin_with(&self, message: Message) -> Result<PendingTransaction, TxnError> {
-        let shared = self.shared();
+        let sender = self.sender();
         let sent = async {
-            shared.validate(&message)?;
+            self.shared().validate(&message)?;
             if order::is_ordered(&message) {
                 return Err(TxnError::OrderNeedsDatabase);
             }
             let message = trace::with_context(message);
             let id = TransactionId::generate();
-            Box::pin(shared.send_half_to(None, id, message, HalfDropAction::LeaveToCheckback, shared.running.token()))
+            Box::pin(sender.send_half_to(None, id, message, HalfDropAction::LeaveToCheckback, sender.running.token()))
                 .await
         };
-        Ok(PendingTransaction { half: sent.await.inspect_err(|_| shared.counters.rejected.add_one())? })
+        Ok(PendingTransaction { half: sent.await.inspect_err(|_| sender.counters.rejected.add_one())? })
     }
 }
 
 impl PendingTransaction {
     /// Returns the id of the message, and the transaction id that a checkback will ask about.
     pub fn receipt(&self) -> PublishReceipt {
-        self.half.receipt()
+        PublishReceipt::of(&self.half)
     }
 
     /// Publishes the message, because its work has happened. Dropping this future does not stop it.
@@ -127,7 +119,7 @@ impl PendingTransaction {
     async fn end(self, verdict: Verdict) {
         let Self { mut half } = self;
         half.count_verdict(verdict);
-        let running = half.shared().running.clone();
+        let running = half.sender().running.clone();
         let ended = running.spawn(async move {
             crate::failpoints::reach("txn-between-commit-and-end");
             half.end(verdict).await;
@@ -140,6 +132,8 @@ impl PendingTransaction {
 
 #[cfg(test)]
 mod tests {
+    use mq_client::ReceivedMessage;
+
     use super::*;
 
     fn request() -> CheckRequest {

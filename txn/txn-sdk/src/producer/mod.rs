@@ -2,47 +2,39 @@
 
 mod builder;
 mod caller_transaction;
+mod connection;
 mod custom_checker;
-mod error;
-mod half;
-mod order;
+mod order_locks;
 mod publication;
-mod relay;
 mod shards;
-mod silence;
-#[cfg(feature = "simulation")]
-pub(crate) mod simulated_transport;
+mod state;
+mod tasks;
 mod transaction;
-mod transport;
 mod watcher;
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use mq_client::{CheckResponse, TaskPanicError, Verdict, property};
+use mq_client::TaskPanicError;
 
 use crate::database::{Database, SdkPool};
-use crate::id::DATABASE_PROPERTY;
+use crate::error::BuildError;
+use crate::half::checkback::Checker;
 use crate::marker::MarkerStore;
 use crate::metrics::MetricSample;
-use crate::tables::{lease::OutboxBacklog, marker::MarkerGroupAndTopic};
-pub(crate) use builder::{DEFAULT_SEND_TIMEOUT, respond};
-pub(crate) use half::{ProducerParts, ProducerState};
-pub(crate) use relay::{DatabaseReporter, OutboxRelay, RelayHandle};
-use shards::Shard;
-pub(crate) use shards::confirm_rollback_in_copies;
-pub(crate) use transport::wrap_client;
+use crate::tables::lease::OutboxBacklog;
+pub(crate) use shards::Shard;
 #[cfg(feature = "simulation")]
-pub(crate) use watcher::MarkerWatcher;
+pub(crate) use state::ProducerParts;
+pub(crate) use state::{Mode, ProducerState};
+#[cfg(feature = "simulation")]
+pub(crate) use tasks::new_relay;
+#[cfg(feature = "simulation")]
+pub(crate) use watcher::{MarkerWatcher, WatchedChecker};
 
-pub use builder::{BuildError, NoChecker, TxnProducerBuilder};
-pub use custom_checker::{CheckRequest, CustomChecker, PendingTransaction};
-pub use error::{CommitError, InDoubtError, TxnError};
+pub use builder::{NoChecker, TxnProducerBuilder};
+pub use custom_checker::{CustomChecker, PendingTransaction};
 pub use publication::{MessageSet, PublishReceipt};
 pub use transaction::Transaction;
-
-/// The age from which a checkback rolls back a relay's half message without a marker. A batch that is fenced off is only
-/// repeated, so a broker's first check may settle what a crashed relay has left.
-const RELAY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Sends messages that are published if and only if a transaction commits. A cheap handle: clone it into handlers.
 ///
@@ -71,46 +63,12 @@ pub trait HasChecker {
     type Checker: Checker;
 }
 
-/// Responds to checkbacks.
-pub trait Checker: Clone + Send + Sync + 'static {
-    fn check(&self, group: &str, request: CheckRequest) -> impl Future<Output = CheckResponse> + Send;
-}
-
 impl<D: Database> HasChecker for D {
     type Checker = MarkerStore;
 }
 
-impl Checker for MarkerStore {
-    async fn check(&self, group: &str, request: CheckRequest) -> CheckResponse {
-        let (id, ours) = (request.transaction_id, self.database_name());
-        let theirs = request.message.property(DATABASE_PROPERTY).filter(|theirs| *theirs != ours);
-        let owner = MarkerGroupAndTopic { group, topic: &request.message.topic };
-        let is_from_relay = request.message.property(property::SDK_OUTBOX_TRANSACTION).is_some();
-        let markers = self.with_deadline_at_most(if is_from_relay { RELAY_DEADLINE } else { Duration::MAX });
-        let response = markers.shared_check(id, owner, theirs.is_none()).await;
-        if response.verdict() == Verdict::Unknown
-            && let Some(theirs) = theirs
-        {
-            tracing::error!(
-                %id, group, theirs, ours,
-                "checkback verdict is unknown: the transaction belongs to another database, or this database got a new name. \
-                 Give all instances of a producer group the same databases, and another service a group of its own"
-            );
-            // "Unknown" would use up the checks. This way the message waits for an instance that has its database.
-            return CheckResponse::Unavailable;
-        }
-        response
-    }
-}
-
 impl HasChecker for CustomChecker {
     type Checker = Self;
-}
-
-impl Checker for CustomChecker {
-    async fn check(&self, _group: &str, request: CheckRequest) -> CheckResponse {
-        self.call(request).await
-    }
 }
 
 impl TxnProducer<CustomChecker> {
@@ -147,14 +105,14 @@ impl<S: VerdictSource> TxnProducer<S> {
     /// Returns the plain producer underneath, for messages without a transaction.
     #[must_use]
     pub fn producer(&self) -> &mq_client::Producer {
-        &self.shared().producer
+        &self.sender().client
     }
 
     /// Says whether brokers know this instance and can ask it about half messages. Use it for a readiness check, unless the
     /// producer uses the [outbox](TxnProducerBuilder::outbox), which needs no broker.
     #[must_use]
     pub fn is_registered(&self) -> bool {
-        self.shared().producer.is_registered()
+        self.sender().client.is_registered()
     }
 
     /// Waits until brokers can ask this instance about half messages.
@@ -188,7 +146,7 @@ impl<S: VerdictSource> TxnProducer<S> {
         // The registry must not keep a dropped producer running.
         let shards: Vec<_> = self.shards.iter().map(|shard| Arc::downgrade(&shard.shared)).collect();
         let read = move || samples(&shards.iter().filter_map(std::sync::Weak::upgrade).collect::<Vec<_>>());
-        crate::metrics::register(registry, self.shared().producer.group(), read)
+        crate::metrics::register(registry, self.sender().client.group(), read)
     }
 
     /// Rejects new messages, waits for the transactions that have published, and sends the pending verdicts. It responds
@@ -197,21 +155,24 @@ impl<S: VerdictSource> TxnProducer<S> {
     /// open for another second. With the outbox, its relay publishes the waiting rows for up to a second. It stops all
     /// shards.
     pub async fn shutdown(&self) {
-        self.shards.iter().for_each(|shard| shard.shared.stopped.cancel());
-        self.shared().running.close();
-        self.shared().running.wait().await;
-        self.shared().producer.close().await;
+        self.shards.iter().for_each(|shard| shard.shared.sender.stopped.cancel());
+        self.sender().running.close();
+        self.sender().running.wait().await;
+        self.sender().client.close().await;
     }
 }
 
 fn samples(shards: &[Arc<ProducerState>]) -> Vec<MetricSample> {
     let Some(first) = shards.first() else { return Vec::new() };
-    let mut samples = first.counters.producer_samples();
-    let group = first.producer.group();
-    let backlogs = shards.iter().filter_map(|shard| Some(shard.relay.as_ref()?.status().of_group(group)));
+    let mut samples = first.sender.counters.producer_samples();
+    let group = first.sender.client.group();
+    let backlogs = shards.iter().filter_map(|shard| match &shard.mode {
+        Mode::HalfMessages => None,
+        Mode::Outbox(relay) => Some(relay.status().of_group(group)),
+    });
     if let Some(backlog) = backlogs.reduce(OutboxBacklog::combine) {
         samples.extend(backlog.samples());
-        samples.push(first.counters.relayed_sample());
+        samples.push(first.sender.counters.relayed_sample());
     }
     samples
 }

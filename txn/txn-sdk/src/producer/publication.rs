@@ -9,12 +9,11 @@ use tokio::task::JoinHandle;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Instrument;
 
-use super::{
-    error::TxnError,
-    half::{ProducerState, UncommittedMessageGuard},
-    order::{self, LinkedSet},
-};
+use super::state::{Mode, ProducerState};
 use crate::clock::timeout;
+use crate::error::TxnError;
+use crate::half::order::{self, LinkedSet};
+use crate::half::{HalfSender, UncommittedMessageGuard};
 use crate::id::TransactionId;
 use crate::outbox;
 use crate::tables::{
@@ -57,9 +56,15 @@ pub struct PublishReceipt {
     pub message_id: String,
 }
 
+impl PublishReceipt {
+    pub(super) fn of(half: &UncommittedMessageGuard) -> Self {
+        Self { transaction_id: half.id(), message_id: half.message_id() }
+    }
+}
+
 /// Messages that belong to an open transaction. If this is dropped, they are cancelled.
 pub(super) struct Publication {
-    shared: Arc<ProducerState>,
+    sender: Arc<HalfSender>,
     id: TransactionId,
     topic: String,
     /// The KEYS of the first message.
@@ -74,7 +79,7 @@ pub(super) struct Publication {
 enum PublicationStage {
     /// The message goes to the outbox.
     Row { row: OutboxRow, _running: TaskTrackerToken },
-    /// A message is ordered, so the half messages wait for [`order::lock_and_send`].
+    /// A message is ordered, so the half messages wait for [the locks of its keys](super::order_locks).
     Unlinked { messages: Vec<Message>, _running: TaskTrackerToken },
     /// The half messages are on their way.
     Sending(JoinHandle<Result<UncommittedMessageGuard, TxnError>>),
@@ -87,11 +92,11 @@ enum PublicationStage {
 impl Publication {
     /// Validates the messages and starts to send their half messages, without waiting for a broker. Ordered messages
     /// are sent later.
-    pub(super) fn start(shared: &Arc<ProducerState>, messages: MessageSet) -> Result<Self, TxnError> {
-        Self::try_start(shared, messages).inspect_err(|_| shared.counters.rejected.add_one())
+    pub(super) fn start(shared: &ProducerState, messages: MessageSet) -> Result<Self, TxnError> {
+        Self::try_start(shared, messages).inspect_err(|_| shared.sender.counters.rejected.add_one())
     }
 
-    fn try_start(shared: &Arc<ProducerState>, messages: MessageSet) -> Result<Self, TxnError> {
+    fn try_start(shared: &ProducerState, messages: MessageSet) -> Result<Self, TxnError> {
         let MessageSet(messages) = messages;
         if !(1..=MAX_PARTS).contains(&messages.len()) {
             return Err(TxnError::MessageCount { messages: messages.len() });
@@ -103,7 +108,7 @@ impl Publication {
         let messages = messages.into_iter().map(|message| message.property(property::SDK_OUTBOX_TRANSACTION, ""));
         let messages = messages.map(trace::with_context).collect();
         let stage = first_stage(shared, id, messages)?;
-        Ok(Self { shared: shared.clone(), id, topic, keys, links: Vec::new(), broker: None, stage })
+        Ok(Self { sender: shared.sender.clone(), id, topic, keys, links: Vec::new(), broker: None, stage })
     }
 
     pub(super) fn id(&self) -> TransactionId {
@@ -123,13 +128,13 @@ impl Publication {
         self.links = links;
         self.broker = Some(broker);
         let sending =
-            self.shared.clone().send_halves(self.id, messages, self.broker.clone(), self.shared.running.token());
+            self.sender.clone().send_halves(self.id, messages, self.broker.clone(), self.sender.running.token());
         self.stage = PublicationStage::Sending(tokio::spawn(sending.in_current_span()));
     }
 
     /// Returns how long a transaction that holds locks may still wait for the half messages.
     pub(super) fn wait_limit(&self) -> Duration {
-        self.shared.send_timeout.saturating_sub(self.shared.silence(self.broker.as_deref()).duration())
+        self.sender.send_timeout.saturating_sub(self.sender.silence(self.broker.as_deref()).duration())
     }
 
     /// Adds the row that the transaction has to write.
@@ -146,14 +151,14 @@ impl Publication {
         let PublicationStage::Sending(half) = &mut self.stage else { return Ok(()) };
         let mut joined = timeout(limit, &mut *half).await;
         // A drain must fail no transaction. The client limits this wait.
-        if joined.is_err() && self.shared.producer.is_waiting_for_move() {
+        if joined.is_err() && self.sender.client.is_waiting_for_move() {
             joined = Ok(half.await);
         }
         let sent = match joined {
             Ok(Ok(sent)) => sent,
             // The runtime has cancelled the task.
             Ok(Err(_)) => Err(TxnError::ShuttingDown),
-            Err(_) => Err(TxnError::HalfTimeout(self.shared.send_timeout)),
+            Err(_) => Err(TxnError::HalfTimeout(self.sender.send_timeout)),
         };
         self.stage = PublicationStage::Stored(sent.inspect_err(|_| self.reject())?);
         Ok(())
@@ -161,7 +166,7 @@ impl Publication {
 
     /// Cancels the messages because the SDK or the database has failed, and counts that.
     pub(super) fn reject(&mut self) {
-        self.shared.counters.rejected.add_one();
+        self.sender.counters.rejected.add_one();
         self.stage = PublicationStage::Finished;
     }
 
@@ -174,7 +179,7 @@ impl Publication {
             }
             PublicationStage::Stored(mut guard) => {
                 guard.leave_to_checkback();
-                (guard.receipt(), Some(guard))
+                (PublishReceipt::of(&guard), Some(guard))
             }
             _ => unreachable!("the publication is prepared"),
         }
@@ -185,34 +190,34 @@ impl Publication {
 impl Drop for Publication {
     fn drop(&mut self) {
         if !matches!(self.stage, PublicationStage::Finished) {
-            self.shared.counters.rolled_back.add_one();
+            self.sender.counters.rolled_back.add_one();
         }
     }
 }
 
-impl ProducerState {
-    /// Returns no rows yet, for this producer's group and database.
-    pub(super) fn writes(&self) -> SdkWrites<'_> {
-        SdkWrites { group: self.producer.group(), database: self.database_id, ..SdkWrites::default() }
-    }
-}
-
 fn first_stage(
-    shared: &Arc<ProducerState>,
+    shared: &ProducerState,
     id: TransactionId,
     messages: Vec<Message>,
 ) -> Result<PublicationStage, TxnError> {
+    let sender = &shared.sender;
     // A shutdown waits for this transaction from now on.
-    let running = shared.running.token();
-    if shared.relay.is_some() {
-        let [message] = messages.as_slice() else { return Err(TxnError::NotInOutbox { feature: "a set of messages" }) };
-        let row = outbox::to_row(id, shared.producer.group(), message);
-        let row = row.map_err(|feature| TxnError::NotInOutbox { feature })?;
-        return Ok(PublicationStage::Row { row, _running: running });
+    let running = sender.running.token();
+    match shared.mode {
+        Mode::Outbox(_) => {
+            let [message] = messages.as_slice() else {
+                return Err(TxnError::NotInOutbox { feature: "a set of messages" });
+            };
+            let row = outbox::to_row(id, sender.client.group(), message);
+            let row = row.map_err(|feature| TxnError::NotInOutbox { feature })?;
+            Ok(PublicationStage::Row { row, _running: running })
+        }
+        Mode::HalfMessages if messages.iter().any(order::is_ordered) => {
+            Ok(PublicationStage::Unlinked { messages, _running: running })
+        }
+        Mode::HalfMessages => {
+            let sending = sender.clone().send_halves(id, messages, None, running);
+            Ok(PublicationStage::Sending(tokio::spawn(sending.in_current_span())))
+        }
     }
-    if messages.iter().any(order::is_ordered) {
-        return Ok(PublicationStage::Unlinked { messages, _running: running });
-    }
-    let sending = shared.clone().send_halves(id, messages, None, running);
-    Ok(PublicationStage::Sending(tokio::spawn(sending.in_current_span())))
 }

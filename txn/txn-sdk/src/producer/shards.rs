@@ -6,14 +6,17 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use mq_client::{CheckResponse, Verdict};
 
-use super::{BuildError, CheckRequest, Checker, ProducerState, TxnError, TxnProducer, VerdictSource};
+use super::{TxnProducer, VerdictSource, state::ProducerState};
 use crate::database::{Database, SqlExecutor};
+use crate::error::{BuildError, TxnError};
+use crate::half::HalfSender;
+use crate::half::checkback::{CheckRequest, Checker, confirm_rollback_in_copies};
 use crate::marker::MarkerStore;
 use crate::tables::{identity, marker::MarkerGroupAndTopic};
 
-pub(super) struct Shard<C> {
-    pub(super) shared: Arc<ProducerState>,
-    pub(super) checker: C,
+pub(crate) struct Shard<C> {
+    pub(crate) shared: Arc<ProducerState>,
+    pub(crate) checker: C,
 }
 
 /// Responds to the checkbacks of the shard `index`. It needs the other shards to confirm a rollback.
@@ -48,27 +51,19 @@ impl Checker for ShardedChecker {
     }
 }
 
-/// Runs the marker checks in the copies of a database, and returns a rollback only if all of them do. A copy keeps the
-/// original's id until `mq outbox new-identity` runs, so a transaction with that id may have committed in the copy.
-pub(crate) async fn confirm_rollback_in_copies(checks: Vec<BoxFuture<'_, CheckResponse>>) -> CheckResponse {
-    for check in checks {
-        let response = check.await;
-        if response.verdict() != Verdict::Rollback {
-            return response;
-        }
-    }
-    Verdict::Rollback.into()
-}
-
 impl<S: VerdictSource> TxnProducer<S> {
     /// There must be at least one shard.
-    pub(super) fn from_shards(shards: Vec<Shard<S::Checker>>) -> Self {
+    pub(crate) fn from_shards(shards: Vec<Shard<S::Checker>>) -> Self {
         Self { shards: shards.into(), chosen_shard: None }
     }
 
     /// Returns the state of the chosen shard, or of the first shard if none is chosen.
     pub(crate) fn shared(&self) -> &Arc<ProducerState> {
         &self.shards[self.chosen_shard.unwrap_or(0)].shared
+    }
+
+    pub(crate) fn sender(&self) -> &Arc<HalfSender> {
+        &self.shared().sender
     }
 
     pub(crate) fn checker(&self) -> &S::Checker {
@@ -112,7 +107,7 @@ impl<D: Database> TxnProducer<D> {
     /// Returns the handle for the database of the caller's transaction.
     pub(super) async fn shard_of(&self, tx: &mut dyn SqlExecutor) -> Result<Self, TxnError> {
         let id = identity::select(tx).await.map_err(TxnError::Database)?;
-        let index = self.shards.iter().position(|shard| shard.shared.database_id == id);
+        let index = self.shards.iter().position(|shard| shard.shared.sender.database_id == id);
         index.map(|index| self.handle_for(index)).ok_or(TxnError::OtherDatabase)
     }
 }

@@ -15,21 +15,18 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use super::{
-    TxnProducer,
-    error::{CommitError, InDoubtError, TxnError},
-    half::ProducerState,
-    order,
+    TxnProducer, order_locks,
     publication::{MessageSet, Publication, PublishReceipt},
+    state::{Mode, ProducerState},
 };
 use crate::database::{Database, DatabaseError, SqlCommitError, UserTransaction};
 use crate::decision::CommitOutcome;
+use crate::error::{CommitError, InDoubtError, MAX_PUBLICATIONS, TxnError};
 use crate::failpoints::{during, reach};
 use crate::id::TransactionId;
 use crate::marker;
 use crate::tables::writes::SdkWrites;
 
-/// Calls of `publish` in one transaction. Each adds a row to the commit, and a half message that waits for it.
-pub(super) const MAX_PUBLICATIONS: usize = 1000;
 /// After the brokers have been silent for this long, `begin_with` waits for its half message before it takes any lock.
 const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(100);
 
@@ -96,8 +93,8 @@ impl<D: Database> TxnProducer<D> {
     pub async fn begin_with(&self, messages: impl Into<MessageSet>) -> Result<Transaction<D>, TxnError> {
         self.require_shard()?;
         let mut publication = Publication::start(self.shared(), messages.into())?;
-        if self.shared().silence(None).duration() > SUSPICIOUS_SILENCE {
-            publication.prepare(self.shared().send_timeout).await?;
+        if self.sender().silence(None).duration() > SUSPICIOUS_SILENCE {
+            publication.prepare(self.sender().send_timeout).await?;
         }
         let begun = Box::pin(UserTransaction::begin(self.pool())).await;
         let work = begun.inspect_err(|_| publication.reject()).map_err(TxnError::Database)?;
@@ -195,7 +192,7 @@ impl<D: Database> Transaction<D> {
         let transaction_ids = publications.iter().map(Publication::id).collect();
         let (result_sender, result) = oneshot::channel();
         let commit = PendingCommit { work, publications, shared: shared.clone(), crash_points };
-        shared.running.spawn(commit.run(result_sender).in_current_span());
+        shared.sender.running.spawn(commit.run(result_sender).in_current_span());
         result.await.unwrap_or_else(|_| {
             // The runtime is shutting down, or the database driver panicked.
             let error = InDoubtError { transaction_ids, cause: sqlx::Error::WorkerCrashed.into() };
@@ -248,7 +245,7 @@ impl PendingCommit {
     /// Sends the ordered half messages, and waits until all half messages are stored.
     async fn prepare(&mut self) -> Result<(), TxnError> {
         let Self { work, publications, shared, .. } = self;
-        let linked = order::lock_and_send(&mut work.tx, &work.pool, shared, publications).await;
+        let linked = order_locks::lock_and_send(&mut work.tx, &work.pool, &shared.sender, publications).await;
         linked.inspect_err(|_| publications.iter_mut().for_each(Publication::reject))?;
         try_join_all(publications.iter_mut().map(|publication| publication.prepare(publication.wait_limit()))).await?;
         Ok(())
@@ -264,7 +261,7 @@ impl PendingCommit {
             return;
         }
         reach("txn-after-rows");
-        let mut writes = shared.writes();
+        let mut writes = shared.sender.writes();
         publications.iter().for_each(|publication| publication.add_to(&mut writes));
         let (receipts, guards): (Vec<_>, Vec<_>) = publications.into_iter().map(Publication::finish).unzip();
         let mut guards: Vec<_> = guards.into_iter().flatten().collect();
@@ -273,17 +270,19 @@ impl PendingCommit {
         receipts.iter().for_each(|receipt| shared.count_commit(receipt.transaction_id, &outcome));
         let verdict = outcome.verdict();
         let result = to_result(outcome, receipts);
-        if let Some(relay) = &shared.relay {
-            relay.wake();
-            let _ = caller.send(result);
-            return;
-        }
+        let verdict = match &shared.mode {
+            Mode::HalfMessages => verdict,
+            Mode::Outbox(relay) => {
+                relay.wake();
+                None
+            }
+        };
         let Some(verdict) = verdict else {
             let _ = caller.send(result);
             return;
         };
         reach(crash_points.before_verdict);
-        let background_permit = shared.pending_verdicts.try_acquire().ok();
+        let background_permit = shared.sender.pending_verdicts.try_acquire().ok();
         let mut verdicts = pin!(async {
             during("txn-end-sent", join_all(guards.iter_mut().map(|guard| guard.end(verdict)))).await;
             reach("txn-after-end");

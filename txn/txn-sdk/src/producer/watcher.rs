@@ -18,11 +18,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::half::UncommittedMessageGuard;
 use crate::clock;
 use crate::database::DatabaseError;
 use crate::decision;
 use crate::failpoints::reach;
+use crate::half::UncommittedMessageGuard;
+use crate::half::checkback::{CheckRequest, Checker};
 use crate::id::TransactionId;
 use crate::marker::{FenceOutcome, MarkerStore};
 use crate::tables::marker::MarkerGroupAndTopic;
@@ -52,7 +53,7 @@ async fn settle(mut guard: UncommittedMessageGuard, verdict: Verdict) {
     }
     reach("txn-between-commit-and-end");
     guard.count_verdict(verdict);
-    let permit = guard.shared().pending_verdicts.clone().acquire_owned().await;
+    let permit = guard.sender().pending_verdicts.clone().acquire_owned().await;
     mq_process::spawn(async move {
         guard.end(verdict).await;
         reach("txn-after-end");
@@ -118,7 +119,7 @@ impl WatchList {
     }
 
     /// Takes the response to a broker's checkback. A watched transaction without a verdict does not use up its checks.
-    pub(super) fn on_checkback(&self, id: TransactionId, response: CheckResponse) -> CheckResponse {
+    fn on_checkback(&self, id: TransactionId, response: CheckResponse) -> CheckResponse {
         match response {
             CheckResponse::Verdict(Verdict::Unknown) if self.contains(id) => return CheckResponse::StillOpen,
             CheckResponse::Verdict(verdict @ (Verdict::Commit | Verdict::Rollback)) => {
@@ -204,6 +205,27 @@ impl WatchList {
         let open = std::mem::take(&mut state.watched);
         drop(state);
         drop(open);
+    }
+}
+
+/// Passes the responses of a checker through a [`WatchList`].
+#[derive(Clone)]
+pub(crate) struct WatchedChecker<C> {
+    checker: C,
+    list: Arc<WatchList>,
+}
+
+impl<C> WatchedChecker<C> {
+    pub(crate) fn new(checker: C, list: Arc<WatchList>) -> Self {
+        Self { checker, list }
+    }
+}
+
+impl<C: Checker> Checker for WatchedChecker<C> {
+    async fn check(&self, group: &str, request: CheckRequest) -> CheckResponse {
+        let id = request.transaction_id;
+        let response = self.checker.check(group, request).await;
+        self.list.on_checkback(id, response)
     }
 }
 

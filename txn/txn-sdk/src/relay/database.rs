@@ -9,12 +9,13 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::RelayDatabaseOptions;
 use super::group::GroupClient;
+use super::publisher::{OutboxRelay, RelayHandle};
 use super::table::{DatabaseTable, Health};
 use crate::database::{DatabaseError, SdkPool};
+use crate::half::{DEFAULT_SEND_TIMEOUT, HalfSender, SenderParts, transport::wrap_client};
 use crate::id::DatabaseId;
 use crate::inbox::InboxCleaner;
 use crate::marker::{MarkerOptions, MarkerStore};
-use crate::producer::{DEFAULT_SEND_TIMEOUT, OutboxRelay, ProducerParts, ProducerState, RelayHandle, wrap_client};
 use crate::schema;
 use crate::tables::identity;
 
@@ -133,19 +134,18 @@ impl DatabaseTask {
 
         let relay = OutboxRelay::new(&self.pool, id, handle.clone());
         let add_group = async |group: &Arc<GroupClient>| {
-            let parts = ProducerParts {
+            let parts = SenderParts {
                 counters: group.counters.clone(),
                 database_id: Some(id),
                 running: self.tasks.clone(),
                 send_timeout: DEFAULT_SEND_TIMEOUT,
                 stopped: stopped.clone(),
-                ..ProducerParts::default()
             };
             let client = group.producer().await;
             self.table.wait_until_unique(self.index).await;
             // Unrelated services may share a group, such as the default one.
             Box::pin(client.declare_database(id.to_string())).await;
-            relay.add_group(ProducerState::new(wrap_client(client), parts));
+            relay.add_group(HalfSender::new(wrap_client(client), parts));
         };
         let adding = join_all(Vec::from_iter(self.groups.iter().map(|group| Box::pin(add_group(group)))));
         let monitoring = async {

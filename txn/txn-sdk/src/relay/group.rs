@@ -23,10 +23,10 @@ use tokio_util::task::TaskTracker;
 
 use super::report::report;
 use super::table::{DatabaseEntry, DatabaseTable};
+use crate::half::checkback::{self, confirm_rollback_in_copies};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId};
 use crate::marker::MarkerStore;
 use crate::metrics::TxnCounters;
-use crate::producer::{self, confirm_rollback_in_copies};
 use crate::tables::marker::MarkerGroupAndTopic;
 
 /// The pause after a broker or a name server has denied the relay.
@@ -126,8 +126,8 @@ impl GroupClient {
             return CheckResponse::Unavailable;
         };
         let database = markers.database_id();
-        // The counters are discarded, because the final response may differ. A relay watches no caller's transactions.
-        match (producer::respond(markers, Arc::default(), Arc::default(), check).await, id) {
+        // The counters are discarded, because the final response may differ.
+        match (checkback::respond(markers, Arc::default(), check).await, id) {
             (CheckResponse::Verdict(Verdict::Rollback), Some(id)) => self.confirm_rollback(database, id, &topic).await,
             (response, _) => response,
         }

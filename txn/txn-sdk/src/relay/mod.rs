@@ -1,10 +1,12 @@
-//! The relay for services in any language: publishes the outboxes of many databases, and deletes their old rows.
+//! Publishes the outbox. The [publisher] does that for one database, and a producer with the outbox runs one for each shard.
+//! [`TxnRelay`] runs publishers for services in any language and for many databases, and deletes their old rows.
 //!
-//! Each [database] has a task that opens and serves it. Each producer [group] has one client for all its databases. They meet
-//! only in the [table], so no database waits for another.
+//! In a [`TxnRelay`], each [database] has a task that opens and serves it. Each producer [group] has one client for all its
+//! databases. They meet only in the [table], so no database waits for another.
 
 mod database;
 mod group;
+mod publisher;
 mod report;
 mod table;
 
@@ -20,11 +22,12 @@ use tokio_util::{
 use tracing::Instrument;
 
 use crate::database::{ConnectionLimit, Database, DatabaseError, SdkPool};
+use crate::error::BuildError;
 use crate::metrics::MetricSample;
-use crate::producer::BuildError;
 use crate::tables::lease::OutboxBacklog;
 use database::DatabaseTask;
 use group::{GroupClient, GroupOptions};
+pub(crate) use publisher::{DatabaseReporter, OutboxRelay, RelayHandle};
 use table::{DatabaseEntry, DatabaseTable};
 
 /// The producer group of a row that names none.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures_util::{FutureExt, future::join_all};
 use mq_protocol::body::{DatabaseReport, RelayQuery, RelayReport};
 
+use super::publisher::DatabaseReporter;
 use super::table::{DatabaseEntry, DatabaseTable};
 use crate::inbox::search_inbox;
-use crate::producer::DatabaseReporter;
 
 pub(super) async fn report(table: Arc<DatabaseTable>, group: String, query: RelayQuery) -> RelayReport {
     let start = |entry: &DatabaseEntry| {

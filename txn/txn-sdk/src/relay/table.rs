@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
 use super::RelayDatabaseOptions;
+use super::publisher::{DatabaseReporter, RelayHandle};
 use crate::id::DatabaseId;
 use crate::marker::MarkerStore;
 use crate::metrics::CleanupLag;
-use crate::producer::{DatabaseReporter, RelayHandle};
 
 const DUPLICATE_ID: &str = "another database of this relay has the same id, so the rows of one or both wait: list each \
     database once, and run `mq outbox new-identity` on a shard that began as a copy";

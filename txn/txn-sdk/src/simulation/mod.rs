@@ -6,18 +6,23 @@ mod database;
 
 use std::sync::Arc;
 
-use mq_client::{CheckResponse, TransactionCheck};
+use mq_client::{CheckResponse, Supervisor, TransactionCheck};
 use tokio::sync::Mutex;
 
 pub use crate::cleanup::RowCleaner;
 pub use crate::clock::simulated::{SimulatedTime, set_time};
 use crate::database::{Database, DatabaseError, SdkPool, UserTransaction};
+use crate::error::TxnError;
+use crate::half::simulated_transport::Producer;
+pub use crate::half::simulated_transport::{SimulatedBroker, StepFuture};
+use crate::half::{DEFAULT_SEND_TIMEOUT, SenderParts, checkback};
 use crate::id::TransactionId;
 use crate::marker::{MarkerOptions, MarkerStore};
 use crate::outbox::PublishMode;
-use crate::producer::simulated_transport::Producer;
-pub use crate::producer::simulated_transport::{SimulatedBroker, StepFuture};
-use crate::producer::{MarkerWatcher, OutboxRelay, Transaction, TxnError, TxnProducer};
+use crate::producer::{
+    MarkerWatcher, Mode, ProducerParts, ProducerState, Shard, Transaction, TxnProducer, WatchedChecker, new_relay,
+};
+use crate::relay::OutboxRelay;
 use crate::tables::{
     identity,
     marker::MarkerGroupAndTopic,
@@ -58,7 +63,7 @@ pub fn cleaner(markers: &MarkerStore) -> RowCleaner {
 }
 
 impl<D: Database> TxnProducer<D> {
-    /// A producer as the builder makes it, but for the network.
+    /// A producer as the builder makes it, but without the network and without running background tasks.
     ///
     /// # Errors
     ///
@@ -71,16 +76,28 @@ impl<D: Database> TxnProducer<D> {
         options: MarkerOptions,
         mode: PublishMode,
     ) -> Result<Self, DatabaseError> {
-        let producer = Producer::Simulated { group: group.to_owned(), broker };
-        Self::with_transport(producer, topics.iter().map(|topic| (*topic).to_owned()), database, options, mode).await
+        let checker = MarkerStore::open(database, group, options).await?;
+        let parts = ProducerParts {
+            sender: SenderParts {
+                database_id: Some(checker.database_id()),
+                send_timeout: DEFAULT_SEND_TIMEOUT,
+                ..SenderParts::default()
+            },
+            mode: Mode::new(mode),
+            topics: topics.iter().map(|topic| (*topic).to_owned()).collect(),
+            watched: Arc::default(),
+            supervisor: Supervisor::default(),
+        };
+        let client = Producer::Simulated { group: group.to_owned(), broker };
+        Ok(Self::from_shards(vec![Shard { shared: Arc::new(ProducerState::new(client, parts)), checker }]))
     }
 
     /// Returns the producer's background tasks, which the simulation runs step by step.
     pub fn background_tasks(&self) -> BackgroundTasks {
         BackgroundTasks {
             cleaner: Arc::new(Mutex::new(cleaner(self.checker()))),
-            relay: self.new_relay().map(|relay| Arc::new(Mutex::new(relay))),
-            watcher: self.new_watcher(),
+            relay: new_relay(self.shared(), self.checker()).map(|relay| Arc::new(Mutex::new(relay))),
+            watcher: MarkerWatcher::new(self.shared().watched.clone(), self.checker()),
         }
     }
 
@@ -95,7 +112,8 @@ impl<D: Database> TxnProducer<D> {
 
     /// Responds to a checkback.
     pub async fn on_check(&self, half: TransactionCheck) -> CheckResponse {
-        self.respond(half).await
+        let checker = WatchedChecker::new(self.checker().clone(), self.shared().watched.clone());
+        checkback::respond(checker, self.sender().counters.clone(), half).await
     }
 }
 

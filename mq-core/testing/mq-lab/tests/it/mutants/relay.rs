@@ -8,8 +8,8 @@ use super::{Mutant, MutantSuite};
 pub(super) const SUITE: MutantSuite =
     MutantSuite { manifest: "txn/txn-sdk/Cargo.toml", name: "mutants_relay", mutants: MUTANTS };
 
-const BATCH: &str = "txn/txn-sdk/src/producer/relay/batch.rs";
-const PLAN: &str = "txn/txn-sdk/src/producer/relay/plan.rs";
+const BATCH: &str = "txn/txn-sdk/src/relay/publisher/batch.rs";
+const PLAN: &str = "txn/txn-sdk/src/relay/publisher/plan.rs";
 
 const MUTANTS: &[Mutant] = &[
     Mutant {

@@ -57,13 +57,14 @@ const CONSUMER: &str = "txn/txn-sdk/src/consumer/delivery.rs";
 const DECISION: &str = "txn/txn-sdk/src/decision.rs";
 const EXACTLY_ONCE: &str = "txn/txn-sdk/src/consumer/exactly_once.rs";
 const CLEANUP: &str = "txn/txn-sdk/src/cleanup.rs";
-const HALF: &str = "txn/txn-sdk/src/producer/half.rs";
+const HALF: &str = "txn/txn-sdk/src/half/sender.rs";
 const INBOX: &str = "txn/txn-sdk/src/consumer/admission.rs";
 const MARKER: &str = "txn/txn-sdk/src/marker/mod.rs";
-const ORDER: &str = "txn/txn-sdk/src/producer/order.rs";
+const ORDER: &str = "txn/txn-sdk/src/half/order.rs";
+const ORDER_LOCKS: &str = "txn/txn-sdk/src/producer/order_locks.rs";
 const PUBLICATION: &str = "txn/txn-sdk/src/producer/publication.rs";
-const RELAY_BATCH: &str = "txn/txn-sdk/src/producer/relay/batch.rs";
-const RELAY_PLAN: &str = "txn/txn-sdk/src/producer/relay/plan.rs";
+const RELAY_BATCH: &str = "txn/txn-sdk/src/relay/publisher/batch.rs";
+const RELAY_PLAN: &str = "txn/txn-sdk/src/relay/publisher/plan.rs";
 const TRANSACTION: &str = "txn/txn-sdk/src/producer/transaction.rs";
 const USER_TRANSACTION: &str = "txn/txn-sdk/src/database/user_transaction.rs";
 const WATCHER: &str = "txn/txn-sdk/src/producer/watcher.rs";
@@ -197,7 +198,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         CALLER,
         "publication.prepare(publication.wait_limit()).await?;",
         "if MUTANT {
-            let mut early = self.shared().writes();
+            let mut early = self.sender().writes();
             publication.add_to(&mut early);
             early.run(tx).await?;
         }
@@ -209,10 +210,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).publishing().near(FaultPoint::HalfAcked),
     mutant("NoPredecessorNamed", &[edit(ORDER, "let after = link.predecessor", "CODE.filter(|_| !MUTANT)")]).commit_order(),
     mutant("UndoneIsPredecessor", &[edit(
-        ORDER,
+        ORDER_LOCKS,
         "publication.send_linked(set);",
         "let mut set = set;
         if MUTANT {
+            use std::collections::BTreeMap;
+            use mq_client::property;
+            use crate::{id::TransactionId, tables::order::OrderKey};
             static LAST_SENT: std::sync::Mutex<BTreeMap<OrderKey, TransactionId>> = std::sync::Mutex::new(BTreeMap::new());
             let mut last_sent = LAST_SENT.lock().unwrap();
             for message in &mut set.messages {

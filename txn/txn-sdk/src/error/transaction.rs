@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use mq_client::MAX_PARTS;
 
-use super::transaction::MAX_PUBLICATIONS;
 use crate::database::{DatabaseError, SqlCommitError};
 use crate::id::TransactionId;
+
+/// Calls of `publish` in one transaction. Each adds a row to the commit, and a half message that waits for it.
+pub(crate) const MAX_PUBLICATIONS: usize = 1000;
 
 /// Why [`Transaction::commit`](crate::Transaction::commit) did not report a commit.
 ///

@@ -14,15 +14,13 @@ use mq_protocol::codes::response;
 use super::plan::{self, SendableRow, StateChange, UnavailableDestinations};
 use crate::database::{DatabaseError, Engine, SdkPool, SqlCommitError, SqlTransaction};
 use crate::decision::CommitOutcome;
+use crate::error::TxnError;
 use crate::failpoints::reach;
+use crate::half::order::{LastMessages, LinkedSet};
+use crate::half::{HalfSender, UncommittedMessageGuard};
 use crate::id::TransactionId;
 use crate::marker;
 use crate::outbox;
-use crate::producer::{
-    TxnError,
-    half::{ProducerState, UncommittedMessageGuard},
-    order::{LastMessages, LinkedSet},
-};
 use crate::tables::{
     self,
     order::OrderKey,
@@ -84,7 +82,7 @@ struct SentSet {
 
 /// One attempt to publish sendable rows of a group.
 pub(super) struct Batch<'b> {
-    producer: &'b Arc<ProducerState>,
+    sender: &'b Arc<HalfSender>,
     /// The topics whose routes were just refreshed. Their rows are sent alone, and only these can be rejected by a broker.
     retried_topics: &'b BTreeSet<String>,
     last_messages: LastMessages,
@@ -92,8 +90,8 @@ pub(super) struct Batch<'b> {
 }
 
 impl<'b> Batch<'b> {
-    pub(super) fn new(producer: &'b Arc<ProducerState>, retried_topics: &'b BTreeSet<String>) -> Self {
-        Self { producer, retried_topics, last_messages: LastMessages::default(), result: BatchResult::default() }
+    pub(super) fn new(sender: &'b Arc<HalfSender>, retried_topics: &'b BTreeSet<String>) -> Self {
+        Self { sender, retried_topics, last_messages: LastMessages::default(), result: BatchResult::default() }
     }
 
     /// Publishes as many of the rows as it can. `server` is the name of the server that has passed the relay's trial.
@@ -114,12 +112,12 @@ impl<'b> Batch<'b> {
         if sets.is_empty() {
             return Ok(self.result);
         }
-        match Box::pin(commit(pool, server, self.producer, &sets, halves)).await? {
+        match Box::pin(commit(pool, server, self.sender, &sets, halves)).await? {
             BatchOutcome::Committed => self.result.published = sets.iter().map(|set| set.rows.len()).sum(),
             BatchOutcome::Fenced => self.result.is_fenced = true,
             BatchOutcome::RolledBack => {}
         }
-        self.producer.counters.outbox_relayed.add(self.result.published as u64);
+        self.sender.counters.outbox_relayed.add(self.result.published as u64);
         Ok(self.result)
     }
 
@@ -148,7 +146,7 @@ impl<'b> Batch<'b> {
         }
         let row = &stored.row;
         let message = outbox::to_message(row)?;
-        self.producer.validate_content(&message).map_err(|error| reason_of(&error))?;
+        self.sender.validate_content(&message).map_err(|error| reason_of(&error))?;
         if let Some(key) = row.order_key() {
             self.last_messages.add(key, order.clone()).map_err(|error| reason_of(&error))?;
         }
@@ -158,9 +156,8 @@ impl<'b> Batch<'b> {
 
     /// Sends all sets at once, except those that cannot be linked to their predecessors.
     async fn send(&mut self, messages: Vec<(SendableRow, Message)>) -> Vec<SentSet> {
-        let (producer, retried_topics) = (self.producer, self.retried_topics);
-        let is_sent_alone =
-            |topic: &str| retried_topics.contains(topic) || producer.producer.lacks_shared_verdicts(topic);
+        let (sender, retried_topics) = (self.sender, self.retried_topics);
+        let is_sent_alone = |topic: &str| retried_topics.contains(topic) || sender.client.lacks_shared_verdicts(topic);
         let mut sends = Vec::new();
         let mut stopped = StoppedKeys::default();
         for set in plan::form_sets(messages, is_sent_alone) {
@@ -175,7 +172,7 @@ impl<'b> Batch<'b> {
             let (messages, links, broker) = if rows[0].row.order_key.is_empty() {
                 (messages, Vec::new(), None)
             } else {
-                match self.last_messages.link_next(producer, id, messages).await {
+                match self.last_messages.link_next(sender, id, messages).await {
                     Ok(LinkedSet { messages, links, broker }) => (messages, links, Some(broker)),
                     Err(error) => {
                         stopped.add(&rows);
@@ -185,7 +182,7 @@ impl<'b> Batch<'b> {
                 }
             };
             let set = RowSet { id, rows, links };
-            let sending = producer.clone().send_halves(id, messages, broker, producer.running.token());
+            let sending = sender.clone().send_halves(id, messages, broker, sender.running.token());
             sends.push(Box::pin(sending).map(|response| SentSet { set, destination, response }));
         }
         join_all(sends).await
@@ -263,13 +260,13 @@ fn is_rejection(error: &TxnError) -> bool {
 async fn commit(
     pool: &SdkPool,
     tried_server: &str,
-    producer: &ProducerState,
+    sender: &HalfSender,
     sets: &[RowSet],
     mut halves: Vec<UncommittedMessageGuard>,
 ) -> Result<BatchOutcome, DatabaseError> {
     let mut tx = pool.begin_for_relay().await?;
     let barrier = pool.barrier(&mut tx).await?;
-    match replace_rows_with_markers(&mut tx, producer.writes(), sets).await {
+    match replace_rows_with_markers(&mut tx, sender.writes(), sets).await {
         // After a switchover of PostgreSQL, the new server may be a subscriber, or may number its rows from 1.
         Ok(Some(server)) if server == tried_server || pool.engine() != Engine::Postgres => {}
         Ok(_) => return tx.rollback().await.map(|()| BatchOutcome::RolledBack),

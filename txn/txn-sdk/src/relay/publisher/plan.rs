@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mq_client::MAX_PARTS;
 
-use crate::producer::order;
+use crate::half::order;
 use crate::tables::{
     order::OrderRow,
     outbox::{BatchRow, RowState, StoredRow},

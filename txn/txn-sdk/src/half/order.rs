@@ -2,29 +2,22 @@
 //! `checkback_order` holds that predecessor and the key's home, the queue that gets all its messages. The row is locked
 //! first, and changes only together with a marker, because the next commit publishes whatever message it refers to.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use mq_client::{Message, MessageQueue, property};
 use mq_protocol::java;
 
-use super::{error::TxnError, half::ProducerState, publication::Publication};
-use crate::database::{DatabaseError, Engine, SdkPool, SqlExecutor, SqlTransactionPurpose};
+use super::HalfSender;
+use crate::error::TxnError;
 use crate::id::TransactionId;
 use crate::tables::{
-    direct_topic,
-    order::{self, OrderKey, OrderRow},
+    order::{OrderKey, OrderRow},
     writes::OrderLink,
 };
 
-/// How long the first ordered message of a topic waits for writers of the outbox.
-const CLAIM_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The last message of each key that has one.
 #[derive(Default)]
-pub(super) struct LastMessages(BTreeMap<OrderKey, LastMessage>);
+pub(crate) struct LastMessages(BTreeMap<OrderKey, LastMessage>);
 
 /// The last message of a key.
 struct LastMessage {
@@ -34,24 +27,24 @@ struct LastMessage {
 }
 
 /// The messages of one call of `publish`, with their predecessors and homes.
-pub(super) struct LinkedSet {
-    pub(super) messages: Vec<Message>,
+pub(crate) struct LinkedSet {
+    pub(crate) messages: Vec<Message>,
     /// One link for each key.
-    pub(super) links: Vec<OrderLink>,
+    pub(crate) links: Vec<OrderLink>,
     /// The broker that has the home queues of all keys of the set.
-    pub(super) broker: String,
+    pub(crate) broker: String,
 }
 
-pub(super) fn is_ordered(message: &Message) -> bool {
+pub(crate) fn is_ordered(message: &Message) -> bool {
     message.properties().get(property::ORDER_KEY).is_some()
 }
 
-fn key_of(message: &Message) -> Option<OrderKey> {
+pub(crate) fn key_of(message: &Message) -> Option<OrderKey> {
     let key = message.properties().get(property::ORDER_KEY)?;
     Some(OrderKey { topic: message.topic().to_owned(), key: key.to_string() })
 }
 
-pub(super) fn broker_of(home: &str) -> &str {
+pub(crate) fn broker_of(home: &str) -> &str {
     home.rsplit_once(':').map_or(home, |(broker, _)| broker)
 }
 
@@ -75,82 +68,9 @@ fn homes_of<'h>(messages: &[Message], last_messages: &'h BTreeMap<OrderKey, Last
     homes
 }
 
-/// Locks the keys of the ordered publications, and starts to send their half messages. Publications of one key follow each
-/// other as they do in the slice.
-pub(super) async fn lock_and_send(
-    tx: &mut dyn SqlExecutor,
-    pool: &SdkPool,
-    shared: &ProducerState,
-    publications: &mut [Publication],
-) -> Result<(), TxnError> {
-    // The keys are sorted, so that two commits do not deadlock.
-    let keys: BTreeSet<_> = publications.iter().flat_map(Publication::unlinked_messages).filter_map(key_of).collect();
-    let group = shared.producer.group();
-    let keys = Vec::from_iter(keys);
-    if pool.engine() == Engine::MySql && !keys.is_empty() {
-        match Box::pin(order::create_missing(pool, group, &keys)).await {
-            // Under SERIALIZABLE, the lock below would also lock the gap into which a claim inserts.
-            Ok(unlisted_topics) => claim_topics(tx, pool, group, unlisted_topics).await?,
-            Err(error) => tracing::debug!(%error, "the transaction creates the rows of its order keys itself"),
-        }
-    }
-    let locked = order::lock(tx, group, &keys).await.map_err(TxnError::Database)?;
-    claim_topics(tx, pool, group, locked.unlisted_topics).await?;
-    let mut last_messages = LastMessages::default();
-    for (key, row) in locked.rows {
-        last_messages.add(key, row)?;
-    }
-    for publication in publications {
-        let messages = publication.unlinked_messages().to_vec();
-        if !messages.is_empty() {
-            let set = last_messages.link_next(shared, publication.id(), messages).await?;
-            publication.send_linked(set);
-        }
-    }
-    Ok(())
-}
-
-async fn claim_topics(
-    tx: &mut dyn SqlExecutor,
-    pool: &SdkPool,
-    group: &str,
-    topics: BTreeSet<String>,
-) -> Result<(), TxnError> {
-    for topic in topics {
-        if !Box::pin(claim_topic(tx, pool, group, &topic)).await.map_err(TxnError::Database)? {
-            return Err(TxnError::TopicUsesOutbox { topic });
-        }
-    }
-    Ok(())
-}
-
-/// Records that the group orders this topic with half messages. False: it uses the outbox for that.
-async fn claim_topic(
-    user_tx: &mut dyn SqlExecutor,
-    pool: &SdkPool,
-    group: &str,
-    topic: &str,
-) -> Result<bool, DatabaseError> {
-    async fn claim(tx: &mut dyn SqlExecutor, group: &str, topic: &str) -> Result<bool, DatabaseError> {
-        let used = direct_topic::select_use(tx, group, topic).await?;
-        if used.is_listed || used.has_waiting_rows || used.has_published {
-            return Ok(used.is_listed);
-        }
-        direct_topic::insert(tx, group, topic).await.map(|()| true)
-    }
-    if pool.engine() == Engine::Sqlite {
-        return claim(user_tx, group, topic).await;
-    }
-    // In the user's transaction, the new row would make all other keys of the topic wait for that transaction.
-    let mut tx = pool.with_lock_timeout(CLAIM_LOCK_TIMEOUT).begin(SqlTransactionPurpose::Write).await?;
-    let is_claimed = claim(&mut tx, group, topic).await?;
-    tx.commit().await?;
-    Ok(is_claimed)
-}
-
 impl LastMessages {
     /// Adds what the database has for a key, unless the key is known.
-    pub(super) fn add(&mut self, key: OrderKey, OrderRow { last_tx_id, home }: OrderRow) -> Result<(), TxnError> {
+    pub(crate) fn add(&mut self, key: OrderKey, OrderRow { last_tx_id, home }: OrderRow) -> Result<(), TxnError> {
         if last_tx_id.is_empty() {
             return Ok(());
         }
@@ -162,22 +82,22 @@ impl LastMessages {
     }
 
     /// Links a set with an ordered message, and makes the transaction `id` the last one of its keys.
-    pub(super) async fn link_next(
+    pub(crate) async fn link_next(
         &mut self,
-        shared: &ProducerState,
+        sender: &HalfSender,
         id: TransactionId,
         messages: Vec<Message>,
     ) -> Result<LinkedSet, TxnError> {
         let SetHomes { broker, has_new_key, spans_brokers } = homes_of(&messages, &self.0);
         if spans_brokers {
             // One of the brokers may have been drained into the other, which puts all keys on one broker after all.
-            shared.refresh_route(messages[0].topic()).await;
+            sender.refresh_route(messages[0].topic()).await;
         }
-        let queues = if has_new_key { Box::pin(shared.home_queues(&messages, broker)).await? } else { Vec::new() };
+        let queues = if has_new_key { Box::pin(sender.home_queues(&messages, broker)).await? } else { Vec::new() };
         for key in messages.iter().filter_map(key_of) {
             if let Some(last) = self.0.get_mut(&key)
                 && let Some((broker, queue)) = last.home.rsplit_once(':')
-                && let Some(successor) = shared.producer.successor_of(broker)
+                && let Some(successor) = sender.client.successor_of(broker)
             {
                 last.home = format!("{successor}:{queue}");
             }

@@ -29,8 +29,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::half::ProducerState;
 use crate::database::{DatabaseError, SdkPool, SqlTransactionPurpose};
+use crate::half::HalfSender;
 use crate::id::{DatabaseId, TransactionId};
 use crate::tables::outbox::{self, RowState};
 use leadership::PassedTrial;
@@ -54,7 +54,7 @@ pub(crate) struct OutboxRelay {
     handle: Arc<RelayHandle>,
     /// The name of this relay in its leases.
     holder: TransactionId,
-    producers: Mutex<BTreeMap<String, Arc<ProducerState>>>,
+    senders: Mutex<BTreeMap<String, Arc<HalfSender>>>,
     renewal_due: Notify,
     passed_trial: Mutex<Option<PassedTrial>>,
     leases: watch::Sender<Leases>,
@@ -81,7 +81,7 @@ impl OutboxRelay {
             database_id,
             handle,
             holder: TransactionId::generate(),
-            producers: Mutex::default(),
+            senders: Mutex::default(),
             renewal_due: Notify::new(),
             passed_trial: Mutex::default(),
             leases: watch::Sender::default(),
@@ -91,9 +91,9 @@ impl OutboxRelay {
         }
     }
 
-    /// Relays the rows of this producer's group from now on.
-    pub(crate) fn add_group(&self, producer: ProducerState) {
-        self.producers.lock().insert(producer.producer.group().to_owned(), Arc::new(producer));
+    /// Relays the rows of this sender's group from now on.
+    pub(crate) fn add_group(&self, sender: HalfSender) {
+        self.senders.lock().insert(sender.client.group().to_owned(), Arc::new(sender));
         self.renewal_due.notify_one();
     }
 
@@ -126,7 +126,7 @@ impl OutboxRelay {
     /// Runs a pass over the ready rows, and then over those that waited before it, without a lease. True: a row was handled.
     #[cfg(feature = "simulation")]
     pub(crate) async fn run_once(&self) -> Result<bool, DatabaseError> {
-        let groups = Vec::from_iter(self.producers.lock().keys().cloned());
+        let groups = Vec::from_iter(self.senders.lock().keys().cloned());
         let leases = Leases { groups, server: String::new() };
         let waiting = self.due_states(&leases.groups, &mut BTreeMap::new()).await?;
         let mut handled = self.publish_ready_rows(&leases, false).await?.handled;
@@ -138,8 +138,8 @@ impl OutboxRelay {
 
     /// Returns the groups that a broker knows. A relay that reaches no broker leaves the leases to others.
     fn reachable_groups(&self) -> Vec<String> {
-        let producers = self.producers.lock();
-        producers.iter().filter(|(_, state)| state.producer.is_registered()).map(|(group, _)| group.clone()).collect()
+        let senders = self.senders.lock();
+        senders.iter().filter(|(_, sender)| sender.client.is_registered()).map(|(group, _)| group.clone()).collect()
     }
 
     /// Waits until this relay leads.

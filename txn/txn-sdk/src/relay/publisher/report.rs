@@ -23,7 +23,7 @@ pub(crate) struct DatabaseReporter {
 }
 
 impl DatabaseReporter {
-    /// Leaves the inbox to the caller, because it belongs to a higher layer.
+    /// Leaves the inbox to the caller, because only a relay for other languages searches it.
     pub(crate) async fn report(&self, group: &str, query: &RelayQuery) -> DatabaseReport {
         let mut search = OutboxSearch::default();
         let searched = match query {

@@ -1,15 +1,14 @@
-//! The broker's side of a transaction: the half message and its end. The database's side is in `marker`.
+//! Sends half messages and their verdicts, for a producer's transactions and for a relay's batches.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
-    fmt,
+    collections::{BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::{join, try_join_all};
 use mq_client::{
-    ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendFailure, Supervisor, Verdict, property,
+    ClientError, HalfReceipt, Message, MessageQueue, RouteError, SendError, SendFailure, Verdict, property,
 };
 use mq_protocol::{ByteString, codes::response};
 use parking_lot::Mutex;
@@ -20,16 +19,17 @@ use tokio_util::{
 };
 use tracing::Instrument;
 
-use super::{
-    error::TxnError, publication::PublishReceipt, relay::RelayHandle, silence::BrokerSilence, transport::Producer,
-    watcher::WatchList,
-};
+use super::{silence::BrokerSilence, transport::Producer};
 use crate::clock::timeout;
-use crate::decision::CommitOutcome;
+use crate::error::TxnError;
 use crate::failpoints::{during, reach};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId};
 use crate::metrics::TxnCounters;
+use crate::tables::writes::SdkWrites;
 use crate::trace;
+
+/// The default of RocketMQ's clients. It outlasts the failover of a replica group.
+pub(crate) const DEFAULT_SEND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Properties that callers may not set, because a broker knows a transaction by them. Its name is the unique key and the
 /// group, and a shared id or a predecessor ends other messages with it. With the last one, a broker would take a delayed
@@ -51,69 +51,59 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 /// Transactions whose verdicts are sent in the background at most. Further commits wait for their verdicts.
 const MAX_PENDING_VERDICTS: usize = 1024;
 
-/// What a builder knows of a producer before it has a client.
+/// What a [`HalfSender`] needs beside its client.
 #[derive(Default)]
-pub(crate) struct ProducerParts {
-    pub(crate) topics: HashSet<String>,
+pub(crate) struct SenderParts {
     pub(crate) counters: Arc<TxnCounters>,
-    pub(crate) watched: Arc<WatchList>,
     pub(crate) database_id: Option<DatabaseId>,
-    pub(crate) relay: Option<Arc<RelayHandle>>,
     pub(crate) running: TaskTracker,
-    pub(crate) supervisor: Supervisor,
     pub(crate) send_timeout: Duration,
     pub(crate) stopped: CancellationToken,
 }
 
-/// State that all transactions of a producer on one shard share.
-pub(crate) struct ProducerState {
-    pub(crate) producer: Producer,
-    pub(crate) topics: HashSet<String>,
+/// Sends the half messages of one producer group and one database.
+pub(crate) struct HalfSender {
+    pub(crate) client: Producer,
     pub(crate) counters: Arc<TxnCounters>,
     /// The database with the markers. `None`: the service itself responds to checkbacks.
     pub(crate) database_id: Option<DatabaseId>,
-    /// The relay that publishes this producer's rows. `None`: it sends half messages, and writes no rows.
-    pub(crate) relay: Option<Arc<RelayHandle>>,
-    pub(super) send_timeout: Duration,
+    pub(crate) send_timeout: Duration,
     silence: Arc<BrokerSilence>,
     /// How long each broker that gets ordered messages has not responded. Brokers are tracked separately, so that a
     /// dead broker does not fail the order keys on the others.
     home_silences: Mutex<HashMap<String, Arc<BrokerSilence>>>,
-    pub(super) pending_verdicts: Arc<Semaphore>,
-    /// The messages in transactions that the service began itself.
-    pub(super) watched: Arc<WatchList>,
+    pub(crate) pending_verdicts: Arc<Semaphore>,
     /// Open transactions, and ends that run in the background. A shutdown waits for them.
     pub(crate) running: TaskTracker,
-    pub(crate) supervisor: Supervisor,
     pub(crate) stopped: CancellationToken,
     /// Cancelled when a broker has not responded in time during a shutdown. From then on nobody waits for responses.
-    pub(crate) abandoned: CancellationToken,
+    abandoned: CancellationToken,
 }
 
-impl ProducerState {
-    pub(crate) fn new(producer: Producer, parts: ProducerParts) -> Self {
-        let ProducerParts { topics, counters, watched, database_id, relay, running, supervisor, send_timeout, stopped } =
-            parts;
+impl HalfSender {
+    pub(crate) fn new(client: Producer, parts: SenderParts) -> Self {
+        let SenderParts { counters, database_id, running, send_timeout, stopped } = parts;
         Self {
-            producer,
-            topics,
+            client,
             counters,
             database_id,
-            relay,
             send_timeout,
             silence: Arc::default(),
             home_silences: Mutex::default(),
             pending_verdicts: Arc::new(Semaphore::new(MAX_PENDING_VERDICTS)),
-            watched,
             running,
-            supervisor,
             stopped,
             abandoned: CancellationToken::new(),
         }
     }
 
+    /// Returns no rows yet, for this sender's group and database.
+    pub(crate) fn writes(&self) -> SdkWrites<'_> {
+        SdkWrites { group: self.client.group(), database: self.database_id, ..SdkWrites::default() }
+    }
+
     /// Returns the silence for half messages that must go to `broker`, or for those that any broker may take.
-    pub(super) fn silence(&self, broker: Option<&str>) -> Arc<BrokerSilence> {
+    pub(crate) fn silence(&self, broker: Option<&str>) -> Arc<BrokerSilence> {
         match broker {
             Some(broker) => self.home_silences.lock().entry(broker.to_owned()).or_default().clone(),
             None => self.silence.clone(),
@@ -122,7 +112,7 @@ impl ProducerState {
 
     /// Returns the queues of the messages' topics that new order keys may get. `broker` has the other keys of the set.
     /// Fails if a topic has none.
-    pub(super) async fn home_queues(
+    pub(crate) async fn home_queues(
         &self,
         messages: &[Message],
         broker: Option<&str>,
@@ -130,7 +120,7 @@ impl ProducerState {
         let topics: BTreeSet<_> = messages.iter().map(Message::topic).collect();
         let mut all = Vec::new();
         for topic in topics {
-            let found = timeout(self.send_timeout, Box::pin(self.producer.home_queues(topic, broker))).await;
+            let found = timeout(self.send_timeout, Box::pin(self.client.home_queues(topic, broker))).await;
             let rejected =
                 |error: RouteError| to_txn_error(SendError::new(topic.into(), ByteString::new(), 0, error.into()));
             let queues = found.map_err(|_| TxnError::HalfTimeout(self.send_timeout))?.map_err(rejected)?;
@@ -143,8 +133,8 @@ impl ProducerState {
     }
 
     /// Asks for the present route of a topic, and for the successors of drained brokers. It keeps those it knows if that fails.
-    pub(super) async fn refresh_route(&self, topic: &str) {
-        let _ = timeout(self.send_timeout, Box::pin(self.producer.refresh_successors(topic))).await;
+    pub(crate) async fn refresh_route(&self, topic: &str) {
+        let _ = timeout(self.send_timeout, Box::pin(self.client.refresh_successors(topic))).await;
     }
 
     /// Adds the transaction's id and the database's name, by which an instance finds the marker when it is asked.
@@ -154,32 +144,17 @@ impl ProducerState {
         message.property(TRANSACTION_ID_PROPERTY, id.to_string()).property(DATABASE_PROPERTY, database)
     }
 
-    /// Rejects a message of the service that this producer cannot send. The client checks the final message again, but only
-    /// in the background, when `publish` has returned.
-    pub(super) fn validate(&self, message: &Message) -> Result<(), TxnError> {
-        self.ensure_running()?;
-        if !self.topics.contains(message.topic()) {
-            return Err(TxnError::UnknownTopic(message.topic().to_owned()));
-        }
-        self.validate_content(message)
-    }
-
     /// Rejects a message that no producer can send.
-    pub(super) fn validate_content(&self, message: &Message) -> Result<(), TxnError> {
+    pub(crate) fn validate_content(&self, message: &Message) -> Result<(), TxnError> {
         match RESERVED.into_iter().find(|name| message.properties().get(name).is_some()) {
             Some(property) => Err(TxnError::Reserved { property }),
-            None => self.producer.check_half(message).map_err(to_txn_error),
+            None => self.client.check_half(message).map_err(to_txn_error),
         }
-    }
-
-    pub(super) fn ensure_running(&self) -> Result<(), TxnError> {
-        self.supervisor.check()?;
-        if self.stopped.is_cancelled() { Err(TxnError::ShuttingDown) } else { Ok(()) }
     }
 
     /// Sends the half message of each message. Several share one verdict: each has the shared id and its number, and all go
     /// to `broker`, or else to the one that took the first. The end of any of them ends them all.
-    pub(super) async fn send_halves(
+    pub(crate) async fn send_halves(
         self: Arc<Self>,
         id: TransactionId,
         messages: Vec<Message>,
@@ -224,7 +199,7 @@ impl ProducerState {
     }
 
     /// Sends a half message to `broker`, or to any one. An ordered message goes to its home.
-    pub(super) async fn send_half_to(
+    pub(crate) async fn send_half_to(
         self: &Arc<Self>,
         broker: Option<&str>,
         id: TransactionId,
@@ -237,8 +212,8 @@ impl ProducerState {
         let message = self.with_ids(message, id);
         let sending = async {
             match broker {
-                None => self.producer.send_half(message).await,
-                Some(broker) => self.producer.send_half_at(message, broker).await,
+                None => self.client.send_half(message).await,
+                Some(broker) => self.client.send_half_at(message, broker).await,
             }
         };
         let sent = self.await_response(during("txn-half-sent", sending.instrument(span.clone()))).await;
@@ -246,26 +221,15 @@ impl ProducerState {
         let sent = sent.ok_or(TxnError::ShuttingDown)?.inspect_err(|error| trace::record_failure(&span, error));
         let receipt = sent.map_err(to_txn_error)?;
         reach("txn-after-half");
-        Ok(UncommittedMessageGuard { shared: self.clone(), half: receipt, id, on_drop, _running: running })
+        Ok(UncommittedMessageGuard { sender: self.clone(), half: receipt, id, on_drop, _running: running })
     }
 
     /// Counts how a transaction ended.
-    pub(super) fn count_verdict(&self, id: TransactionId, verdict: Verdict) {
+    pub(crate) fn count_verdict(&self, id: TransactionId, verdict: Verdict) {
         match verdict {
             Verdict::Commit => self.counters.committed.add_one(),
             Verdict::Rollback => self.counters.rolled_back.add_one(),
-            // No checkback will settle this one. The relay publishes the message if its row was committed.
-            Verdict::Unknown if self.relay.is_some() => self.counters.in_doubt.add_one(),
             Verdict::Unknown => self.counters.count_in_doubt(id),
-        }
-    }
-
-    /// Counts a commit that the SDK ran. A commit that failed counts as rejected, not as rolled back.
-    pub(super) fn count_commit<E>(&self, id: TransactionId, outcome: &CommitOutcome<E>) {
-        match outcome {
-            CommitOutcome::Committed => self.count_verdict(id, Verdict::Commit),
-            CommitOutcome::Rejected(_) | CommitOutcome::Fenced => self.counters.rejected.add_one(),
-            CommitOutcome::Unknown(_) | CommitOutcome::Ended => self.count_verdict(id, Verdict::Unknown),
         }
     }
 
@@ -287,7 +251,7 @@ impl ProducerState {
     /// Tells the broker how a transaction ended. If that fails, a checkback asks for it.
     async fn end(&self, receipt: &HalfReceipt, id: TransactionId, verdict: Verdict) {
         let span = tracing::info_span!("txn.end", %id, %verdict);
-        let Some(result) = self.await_response(self.producer.end(receipt, verdict).instrument(span)).await else {
+        let Some(result) = self.await_response(self.client.end(receipt, verdict).instrument(span)).await else {
             self.counters.end_lost.add_one();
             tracing::warn!(
                 %id, %verdict,
@@ -348,7 +312,7 @@ pub(crate) enum HalfDropAction {
 
 /// A stored half message, which no consumer sees yet.
 pub(crate) struct UncommittedMessageGuard {
-    shared: Arc<ProducerState>,
+    sender: Arc<HalfSender>,
     half: HalfReceipt,
     id: TransactionId,
     on_drop: HalfDropAction,
@@ -360,12 +324,12 @@ impl UncommittedMessageGuard {
         self.id
     }
 
-    pub(super) fn topic(&self) -> &str {
+    pub(crate) fn topic(&self) -> &str {
         &self.half.topic
     }
 
-    pub(crate) fn shared(&self) -> &Arc<ProducerState> {
-        &self.shared
+    pub(crate) fn sender(&self) -> &Arc<HalfSender> {
+        &self.sender
     }
 
     /// Leaves the outcome to the checkback.
@@ -374,7 +338,7 @@ impl UncommittedMessageGuard {
     }
 
     pub(crate) async fn end(&mut self, verdict: Verdict) {
-        self.shared.end(&self.half, self.id, verdict).await;
+        self.sender.end(&self.half, self.id, verdict).await;
         self.leave_to_checkback();
     }
 
@@ -383,18 +347,18 @@ impl UncommittedMessageGuard {
     fn cancel_detached(&mut self) {
         self.leave_to_checkback();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let (shared, receipt, id) = (self.shared.clone(), self.half.clone(), self.id);
-            let rollback = async move { shared.end(&receipt, id, Verdict::Rollback).await };
-            self.shared.running.spawn_on(rollback.in_current_span(), &runtime);
+            let (sender, receipt, id) = (self.sender.clone(), self.half.clone(), self.id);
+            let rollback = async move { sender.end(&receipt, id, Verdict::Rollback).await };
+            self.sender.running.spawn_on(rollback.in_current_span(), &runtime);
         }
     }
 
-    pub(super) fn receipt(&self) -> PublishReceipt {
-        PublishReceipt { transaction_id: self.id, message_id: self.half.message_id.to_string() }
+    pub(crate) fn message_id(&self) -> String {
+        self.half.message_id.to_string()
     }
 
-    pub(super) fn count_verdict(&self, verdict: Verdict) {
-        self.shared.count_verdict(self.id, verdict);
+    pub(crate) fn count_verdict(&self, verdict: Verdict) {
+        self.sender.count_verdict(self.id, verdict);
     }
 }
 
@@ -406,17 +370,8 @@ impl Drop for UncommittedMessageGuard {
     }
 }
 
-impl fmt::Debug for ProducerState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProducerState")
-            .field("group", &self.producer.group())
-            .field("topics", &self.topics)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Stops the background tasks when the last handle of the producer goes.
-impl Drop for ProducerState {
+/// Stops the background tasks when the last handle of the producer, and its last half message, are gone.
+impl Drop for HalfSender {
     fn drop(&mut self) {
         self.stopped.cancel();
     }

@@ -66,7 +66,7 @@ impl BrokerSilence {
         UnacknowledgedHalf { silence: self, timeout, is_acknowledged: false }
     }
 
-    pub(super) fn duration(&self) -> Duration {
+    pub(crate) fn duration(&self) -> Duration {
         self.state.lock().length_at(clock::instant())
     }
 }

@@ -119,7 +119,7 @@ impl OutboxRelay {
     /// Returns the groups with rows that have waited for longer than a takeover takes, and that no relay leads.
     fn unserved_groups(&self, backlogs: &BTreeMap<String, OutboxBacklog>) -> Vec<String> {
         // Until this relay has passed its trial and has a group, it knows neither the leases nor its own groups.
-        let own_groups = Vec::from_iter(self.producers.lock().keys().cloned());
+        let own_groups = Vec::from_iter(self.senders.lock().keys().cloned());
         if own_groups.is_empty() || self.passed_trial.lock().is_none() {
             return Vec::new();
         }

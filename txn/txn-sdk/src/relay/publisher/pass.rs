@@ -12,7 +12,7 @@ use super::batch::{Batch, BatchResult};
 use super::pacing::{BatchLimit, PassResult};
 use super::plan::{self, StateChange};
 use crate::database::{DatabaseError, Engine, SqlTransactionPurpose};
-use crate::producer::half::ProducerState;
+use crate::half::HalfSender;
 use crate::tables::outbox::{self, BatchRow, OutboxSequence, RowState};
 
 /// Numbers commit out of order, so each pass starts at the oldest row again. This many rows share that cost.
@@ -51,8 +51,8 @@ impl OutboxRelay {
 
     async fn try_pass(&self, scope: PassScope<'_>) -> Result<PassResult, DatabaseError> {
         let mut pass = PassResult::default();
-        let producer = self.producers.lock().get(scope.group).cloned();
-        let Some(producer) = producer else { return Ok(pass) };
+        let sender = self.senders.lock().get(scope.group).cloned();
+        let Some(sender) = sender else { return Ok(pass) };
         let mut after = OutboxSequence::MIN;
         let mut retried_topics = BTreeSet::new();
         // One row shows whether waiting rows can be published again.
@@ -63,12 +63,12 @@ impl OutboxRelay {
             pass.reading_time += began.elapsed();
             pass.locked += page.locked_rows;
             let rows = page.rows.len();
-            let batch = self.publish_page(scope, &producer, page.rows, &retried_topics).await?;
+            let batch = self.publish_page(scope, &sender, page.rows, &retried_topics).await?;
             let handled = batch.published + self.store_changes(scope, &batch.changes).await?;
             pass.handled += handled;
             if !batch.rejected_topics.is_empty() {
                 for topic in &batch.rejected_topics {
-                    producer.refresh_route(topic).await;
+                    sender.refresh_route(topic).await;
                 }
                 retried_topics.extend(batch.rejected_topics);
                 continue;
@@ -116,7 +116,7 @@ impl OutboxRelay {
     async fn publish_page(
         &self,
         scope: PassScope<'_>,
-        producer: &Arc<ProducerState>,
+        sender: &Arc<HalfSender>,
         rows: Vec<BatchRow>,
         retried_topics: &BTreeSet<String>,
     ) -> Result<BatchResult, DatabaseError> {
@@ -129,7 +129,7 @@ impl OutboxRelay {
             plan::sort_rows(rows, unavailable, scope.skips_locked)
         };
         let sendable_rows = plan.sendable.len();
-        let batch = Batch::new(producer, retried_topics);
+        let batch = Batch::new(sender, retried_topics);
         let mut result = Box::pin(batch.publish(&self.pool, scope.server, plan.sendable)).await?;
         if result.is_fenced {
             tracing::warn!(
