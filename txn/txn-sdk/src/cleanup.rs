@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 use crate::clock;
 use crate::database::{DatabaseError, Engine, SdkPool, SqlTransactionPurpose};
 use crate::decision::{self, MarkerState};
-use crate::id::TransactionId;
 use crate::metrics::CleanupLag;
 use crate::tables::expiry::{ExpiringRows, STEP_ROWS};
 use crate::tables::{GroupId, marker};
@@ -115,8 +114,7 @@ impl RowCleaner {
 }
 
 pub(crate) async fn wait_for_next_round() {
-    let jitter = f64::from(TransactionId::generate().as_bytes()[15]) / 255.0;
-    sleep(CLEANUP_INTERVAL.mul_f64(1.0 + jitter)).await;
+    sleep(CLEANUP_INTERVAL + clock::jitter(CLEANUP_INTERVAL)).await;
 }
 
 pub(crate) fn report_round(deleted: Result<u64, DatabaseError>, lag: &CleanupLag) {

@@ -4,7 +4,7 @@
 #[cfg(feature = "simulation")]
 pub(crate) mod simulated;
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use mq_protocol::ids::UnixMillis;
 use tokio::time::Instant;
@@ -30,4 +30,13 @@ pub(crate) fn instant() -> Instant {
         return instant;
     }
     Instant::now()
+}
+
+/// Returns a random share of `limit`, so that tasks that wait for it do not wake together.
+pub(crate) fn jitter(limit: Duration) -> Duration {
+    #[cfg(feature = "simulation")]
+    if let Some(fraction) = simulated::fraction() {
+        return limit.mul_f64(fraction);
+    }
+    limit.mul_f64(fastrand::f64())
 }

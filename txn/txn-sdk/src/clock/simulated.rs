@@ -7,12 +7,17 @@ use std::sync::OnceLock;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use fastrand::Rng;
 use mq_protocol::ids::UnixMillis;
 use tokio::time::Instant;
+
+/// Each run of a simulation starts with this seed, so that two runs are equal.
+const JITTER_SEED: u64 = 0;
 
 thread_local! {
     static NOW: Cell<Option<SimulatedTime>> = const { Cell::new(None) };
     static IDS: Cell<u64> = const { Cell::new(0) };
+    static JITTER: RefCell<Rng> = RefCell::new(Rng::with_seed(JITTER_SEED));
     /// The tasks that wait with a [`timeout`].
     static SLEEPERS: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
 }
@@ -32,6 +37,7 @@ pub fn set_time(now: Option<SimulatedTime>) {
     SLEEPERS.take().into_iter().for_each(Waker::wake);
     if now.is_none() {
         IDS.set(0);
+        JITTER.set(Rng::with_seed(JITTER_SEED));
     }
 }
 
@@ -42,6 +48,11 @@ pub(crate) fn time() -> Option<UnixMillis> {
 pub(crate) fn instant() -> Option<Instant> {
     static ZERO: OnceLock<Instant> = OnceLock::new();
     Some(*ZERO.get_or_init(Instant::now) + NOW.get()?.uptime)
+}
+
+/// Returns the next number between 0 and 1 for a jitter. `None`: this thread runs no simulation.
+pub(crate) fn fraction() -> Option<f64> {
+    NOW.get().map(|_| JITTER.with_borrow_mut(Rng::f64))
 }
 
 /// The limit of a [`timeout`] has passed.

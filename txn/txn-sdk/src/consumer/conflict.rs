@@ -5,9 +5,9 @@ use std::error::Error;
 use std::time::Duration;
 
 use super::{HandlerError, InboxError, mode::DeliveryError};
+use crate::clock;
 use crate::database::SqlErrorCode;
 use crate::error::{CommitError, TxnError};
-use crate::id::TransactionId;
 
 /// After this many new transactions, a conflict counts like any other error.
 pub(super) const MAX_RETRIES: u32 = 20;
@@ -51,6 +51,5 @@ fn server_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e dyn sqlx::er
 
 /// The pause is random, so that the transactions do not meet again.
 pub(super) async fn back_off(retries: u32) {
-    let jitter = f64::from(TransactionId::generate().as_bytes()[15]) / 255.0;
-    tokio::time::sleep((FIRST_PAUSE * 2_u32.pow(retries)).min(LONGEST_PAUSE).mul_f64(jitter)).await;
+    tokio::time::sleep(clock::jitter((FIRST_PAUSE * 2_u32.pow(retries)).min(LONGEST_PAUSE))).await;
 }
