@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mq_client::TraceRecord;
+use mq_client::{ReceivedMessage, TraceRecord};
 use mq_protocol::body::{InboxStatus, TxnDetails};
 use mq_protocol::fingerprint::MessageContentHash;
 use mq_protocol::ids::UnixMillis;
+use mq_protocol::properties::name;
 use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::transaction::TxnEvent;
 
@@ -112,6 +113,13 @@ impl TransactionFacts {
 pub(super) struct SendCause {
     pub(super) at: UnixMillis,
     pub(super) what: String,
+}
+
+impl SendCause {
+    pub(super) fn of(message: &ReceivedMessage) -> Option<Self> {
+        let (at, what) = message.property(name::CAUSE)?.split_once(' ')?;
+        Some(Self { at: UnixMillis(at.parse().ok()?), what: what.to_owned() })
+    }
 }
 
 /// A message that consumers can see.
