@@ -17,7 +17,7 @@ const JITTER_SEED: u64 = 0;
 thread_local! {
     static NOW: Cell<Option<SimulatedTime>> = const { Cell::new(None) };
     static IDS: Cell<u64> = const { Cell::new(0) };
-    static JITTER: RefCell<Rng> = RefCell::new(Rng::with_seed(JITTER_SEED));
+    static JITTER: RefCell<Option<Rng>> = const { RefCell::new(None) };
     /// The tasks that wait with a [`timeout`].
     static SLEEPERS: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
 }
@@ -37,7 +37,7 @@ pub fn set_time(now: Option<SimulatedTime>) {
     SLEEPERS.take().into_iter().for_each(Waker::wake);
     if now.is_none() {
         IDS.set(0);
-        JITTER.set(Rng::with_seed(JITTER_SEED));
+        JITTER.set(None);
     }
 }
 
@@ -52,7 +52,8 @@ pub(crate) fn instant() -> Option<Instant> {
 
 /// Returns the next number between 0 and 1 for a jitter. `None`: this thread runs no simulation.
 pub(crate) fn fraction() -> Option<f64> {
-    NOW.get().map(|_| JITTER.with_borrow_mut(Rng::f64))
+    NOW.get()?;
+    Some(JITTER.with_borrow_mut(|random| random.get_or_insert_with(|| Rng::with_seed(JITTER_SEED)).f64()))
 }
 
 /// The limit of a [`timeout`] has passed.
