@@ -10,7 +10,7 @@ features := --features order-service/mysql,order-service/postgres
 service_images := order-service flash-sale seckill-demo
 
 # With --target, the flags leave out build scripts and macros, which cannot be static.
-# By default, getrandom looks for its function with dlsym. That fails in a static program, which would then need /dev/urandom.
+# By default, getrandom 0.4.3 looks for its function with dlsym. That fails in a static program, which would then need /dev/urandom.
 host = $(shell rustc --print host-tuple)
 static_flags := -C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"
 static_build = RUSTFLAGS='$(RUSTFLAGS) $(static_flags)' cargo build --target $(host)

@@ -217,7 +217,7 @@ impl<'e> SqlErrorCode<'e> {
     fn is_rejection(self) -> bool {
         match self {
             Sqlite(code, _) => code == SQLITE_CONSTRAINT,
-            // A read-only server. After error 3100, the other members of a group may commit.
+            // A read-only server. After error 3100, the other members of a MySQL 9.6.0 group may commit.
             MySql(number, _) => number == 1290 || self.is_conflict(),
             // A fatal error may come after the commit record. 40003 means "completion unknown".
             Postgres { is_fatal: true, .. } | Postgres { code: "40003", .. } | Self::Absent => false,

@@ -197,7 +197,8 @@ impl SqlExecutor for ConnectionGuard {
     }
 
     fn run<'r>(&'r mut self, query: Query<'r>) -> SqlFuture<'r, SqlOutput> {
-        // sqlx rolls the whole transaction back if the begin of a savepoint fails or is cancelled. The statement would commit by itself.
+        // sqlx 0.9.1 rolls the whole transaction back if the begin of a savepoint fails or is cancelled.
+        // The statement would commit by itself.
         if self.has_begun && self.driver().as_dyn().depth() == 0 {
             return Box::pin(std::future::ready(Err(DatabaseError::TransactionEnded)));
         }

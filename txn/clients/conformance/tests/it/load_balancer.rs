@@ -1,5 +1,5 @@
 //! A consumer behind an nginx with default settings, which sends GOAWAY after 1,000 requests on a connection.
-//! grpclib 0.4.9 then fails its open calls: `findings/grpclib-graceful-goaway-fails-open-calls.sh`.
+//! grpclib 0.4.9 then fails its open calls.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,8 +1,8 @@
 -- The SDK's statements on MySQL and MariaDB. A marker's state is 1, and a tombstone's is 2.
 -- statements.rs lists the names and describes the format. `none` says that this database does not need a statement.
 --
--- No request has a further statement behind a write. If Galera aborts a transaction between two statements of one request, it
--- reports no error, and the remaining ones commit by themselves.
+-- No request has a further statement behind a write. If Galera 26.4 aborts a transaction between two statements of one request,
+-- it reports no error, and the remaining ones commit by themselves.
 -- InnoDB locks each row that a write scans, so writes name their index. Text is read as bytes, so that no character set applies.
 -- With innodb_snapshot_isolation, MariaDB rejects a lock on a row that has changed since the snapshot. Commit order needs the
 -- latest row, so its statements turn that off. MySQL, and MariaDB before 10.11.8, skip that comment.

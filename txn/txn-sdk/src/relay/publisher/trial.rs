@@ -33,7 +33,7 @@ pub(super) async fn run(pool: &SdkPool, database: DatabaseId) -> Result<String, 
         }
     }
     if !Box::pin(try_row(&mut tx, database, id)).await.map_err(explain)? {
-        // A prepared statement that a rule of PostgreSQL has rewritten to nothing stays so after that rule is dropped.
+        // A prepared statement that a rule of PostgreSQL 15 has rewritten to nothing stays so after that rule is dropped.
         pool.discard_reserved();
         return Err(DatabaseError::OutboxUnusable("the row was hidden, or a change of it was ignored".to_owned()));
     }

@@ -127,8 +127,8 @@ record Cases(Checkback checkback, Orders orders, String topic) {
 
     /** Writes a booking of the ledger test. The arguments are {@code METHOD END ID:ACCOUNT[:undo]...}. */
     private void book(long booking, List<String> arguments, TransactionStatus status) {
-        // Spring reads the connection's metadata before a savepoint. ShardingSphere would connect to a random shard for that,
-        // perhaps the dead one, unless the transaction has used a shard already.
+        // Spring reads the connection's metadata before a savepoint. ShardingSphere 5.5.2 would connect to a random shard
+        // for that, perhaps the dead one, unless the transaction has used a shard already.
         long firstAccount = Long.parseLong(arguments.get(2).split(":")[1]);
         orders.jdbc.queryForObject("SELECT version FROM accounts WHERE id = ? FOR UPDATE", Long.class, firstAccount);
         for (var entry : arguments.subList(2, arguments.size())) {

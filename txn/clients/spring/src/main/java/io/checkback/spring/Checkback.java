@@ -47,7 +47,7 @@ public class Checkback {
      */
     public void publish(String topic, Object payload, PublishOptions options) {
         if (!database.hasOpenTransaction()) {
-            // After a TransactionException from a beforeCommit callback, Spring would not roll back.
+            // After a TransactionException from a beforeCommit callback, Spring 6.2.11 would commit, not roll back.
             throw new InvalidDataAccessApiUsageException("there is no transaction on Checkback's DataSource:"
                     + " call publish in a @Transactional method, and call that method from another bean");
         }
