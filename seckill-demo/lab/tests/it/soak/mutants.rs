@@ -178,7 +178,7 @@ const DEMO_MUTANTS: [(&str, SourceEdit); 6] = [
     (
         "CheckbackLies",
         SourceEdit {
-            file: "txn/txn-sdk/src/producer/builder.rs",
+            file: "txn/txn-sdk/src/half/checkback.rs",
             code: "reach(\"check-decided\");",
             change: "if MUTANT && verdict != Verdict::Unknown {
         return (if verdict == Verdict::Commit { Verdict::Rollback } else { Verdict::Commit }).into();
