@@ -60,6 +60,20 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             "mq-console",
             "txn-sdk",
             "txn-commands",
+            "mq-crash-test",
+        ],
+    ),
+    (
+        "mq-crash-test",
+        &[
+            "mq-protocol",
+            "mq-process",
+            "mq-broker",
+            "mq-grpc",
+            "mq-client",
+            "mq-admin",
+            "txn-sdk",
+            "txn-commands",
             EMBEDDED,
         ],
     ),
@@ -333,7 +347,7 @@ fn compiled_packages(arguments: &str) -> BTreeSet<Vec<String>> {
     tree.lines().map(|line| line.split(' ').take(2).map(str::to_owned).collect()).collect()
 }
 
-/// Only the program `mq` joins the broker and the relay. The other crates of the broker are dependencies of these.
+/// Only the program `mq` and its crash test join the broker and the relay. The other crates of the broker are dependencies of these.
 #[test]
 fn broker_crates_know_no_database() {
     let packages = compiled_packages(

@@ -5,8 +5,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::interceptor::DeliveryOrder;
-use super::pending::HANDLER_WAIT;
+use crate::interceptor::DeliveryOrder;
+use crate::pending::HANDLER_WAIT;
 
 /// The points of a checkback begin with this. Without a crash, only a slow commit reaches them, which cannot be repeated.
 const CHECKBACK_PREFIX: &str = "check-";
@@ -18,15 +18,15 @@ const KILL_DELAY: Duration = Duration::from_millis(100);
 
 /// An abort at one visit of a crash point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Crash {
-    pub(super) point: String,
+pub struct Crash {
+    pub(crate) point: String,
     /// Counts from 1.
     visit: u32,
 }
 
 impl Crash {
     /// Returns the value of `FAILPOINTS` that causes this crash.
-    pub(super) fn failpoints(&self) -> String {
+    pub(crate) fn failpoints(&self) -> String {
         format!("{}={}*off->return", self.point, self.visit - 1)
     }
 }
@@ -54,7 +54,7 @@ impl fmt::Display for Crash {
 
 /// What a round does to the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Scenario {
+pub enum Scenario {
     /// Delivers one message at a time, in the order of publication. It always runs first.
     InOrder,
     /// Delivers the newest message first, as far as the guarantees allow.
@@ -71,13 +71,13 @@ pub(super) enum Scenario {
 
 /// What a kill does to the acknowledgements of the killed process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Acknowledgements {
+pub(crate) enum Acknowledgements {
     Keep,
     Discard,
 }
 
 impl Scenario {
-    pub(super) fn crashes(&self) -> &[Crash] {
+    pub(crate) fn crashes(&self) -> &[Crash] {
         match self {
             Self::Crashes(crashes) => crashes,
             _ => &[],
@@ -85,11 +85,11 @@ impl Scenario {
     }
 
     /// Returns true if the deliveries should begin only after the requests.
-    pub(super) fn waits_for_requests(&self) -> bool {
+    pub(crate) fn waits_for_requests(&self) -> bool {
         matches!(self, Self::Reversed | Self::Restart | Self::KillInHandler)
     }
 
-    pub(super) fn delivery_order(&self) -> DeliveryOrder {
+    pub(crate) fn delivery_order(&self) -> DeliveryOrder {
         match self {
             Self::Reversed => DeliveryOrder::NewestFirst,
             _ => DeliveryOrder::OldestFirst,
@@ -97,7 +97,7 @@ impl Scenario {
     }
 
     /// Returns how long a handler may take with a delivery before the service is killed. `None`: it is not killed.
-    pub(super) fn kill_timeout(&self) -> Option<Duration> {
+    pub(crate) fn kill_timeout(&self) -> Option<Duration> {
         match self {
             Self::Restart => Some(HANDLER_WAIT),
             Self::KillInHandler => Some(KILL_DELAY),
@@ -106,7 +106,7 @@ impl Scenario {
     }
 
     /// Decides about the kill that follows a delivery. `has_attempted` says that the handler had succeeded or failed by then.
-    pub(super) fn acknowledgements(&self, has_attempted: bool) -> Acknowledgements {
+    pub(crate) fn acknowledgements(&self, has_attempted: bool) -> Acknowledgements {
         match self {
             // A repeated delivery would rebuild the memory that a restart loses.
             Self::Restart if has_attempted => Acknowledgements::Keep,
@@ -141,22 +141,22 @@ impl fmt::Display for Scenario {
 
 /// The rounds after the first one that have not run yet.
 #[derive(Debug, Default)]
-pub(super) struct RoundPlan {
+pub(crate) struct RoundPlan {
     rounds: VecDeque<Scenario>,
     /// How often each known point was visited.
     visit_counts: BTreeMap<String, u32>,
     /// The visits that have no round, because their point has reached the limit.
-    pub(super) omitted_visits: usize,
+    pub(crate) omitted_visits: usize,
 }
 
 impl RoundPlan {
-    pub(super) fn only(scenario: &Scenario) -> Self {
+    pub(crate) fn only(scenario: &Scenario) -> Self {
         let rounds = if *scenario == Scenario::InOrder { VecDeque::new() } else { VecDeque::from([scenario.clone()]) };
         Self { rounds, ..Self::default() }
     }
 
     /// Plans a crash at each visit, because a script's second transaction may have a mistake that its first one has not.
-    pub(super) fn from_visits(visits: &[String], max_visits: u32) -> Self {
+    pub(crate) fn from_visits(visits: &[String], max_visits: u32) -> Self {
         let mut plan = Self { rounds: DELIVERY_ROUNDS.into(), ..Self::default() };
         for point in visits.iter().filter(|point| !point.starts_with(CHECKBACK_PREFIX)) {
             let count = plan.visit_counts.entry(point.clone()).or_default();
@@ -171,7 +171,7 @@ impl RoundPlan {
     }
 
     /// Plans a further crash at each point that the service has visited only after `crashes`, for example in a checkback.
-    pub(super) fn add_recovery(&mut self, crashes: &[Crash], recovery_visits: &[String]) {
+    pub(crate) fn add_recovery(&mut self, crashes: &[Crash], recovery_visits: &[String]) {
         for point in recovery_visits {
             if !self.visit_counts.contains_key(point) {
                 self.visit_counts.insert(point.clone(), 1);
@@ -182,11 +182,11 @@ impl RoundPlan {
         }
     }
 
-    pub(super) fn pop(&mut self) -> Option<Scenario> {
+    pub(crate) fn pop(&mut self) -> Option<Scenario> {
         self.rounds.pop_front()
     }
 
-    pub(super) fn remaining(&self) -> usize {
+    pub(crate) fn remaining(&self) -> usize {
         self.rounds.len()
     }
 }

@@ -1,32 +1,15 @@
-//! `mq crash-test`: does to a user's service what the guarantees allow, and then checks its data.
-//!
-//! `plan` decides which rounds to run, and `round` runs one of them on a `broker` of its own. That broker's `interceptor` withholds
-//! messages, so that the round can deliver them in any order. `service` runs the user's commands.
+//! `mq crash-test`: runs the crate `mq-crash-test`, and prints its progress and its report.
 
-mod broker;
-mod environment;
-mod hint;
-mod interceptor;
-mod message;
-mod pending;
-mod plan;
-mod round;
-mod service;
-mod summary;
-mod timers;
-
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use mq_crash_test::{CrashTest, DatabaseOpener, FailedRound, Progress, Report, Scenario, Subscription};
+use serde_json::{Value, json};
 
-use self::interceptor::Subscription;
-use self::plan::{RoundPlan, Scenario};
-use self::round::{Round, RoundReport};
-use self::summary::Summary;
-use crate::admin::{OutputTable, parse_duration};
+use crate::admin::{OutputTable, TIMER_RULE, parse_duration, print_timeline};
 use crate::banner::print_line;
+use crate::relay::embedded_database;
 
 /// Each command runs in `sh`, and gets the addresses of the test's broker in NAMESRV_ADDR and CHECKBACK_BROKER.
 #[derive(Debug, Args)]
@@ -64,6 +47,24 @@ pub(crate) struct CrashTestOptions {
 }
 
 impl CrashTestOptions {
+    fn to_test(&self) -> CrashTest {
+        let database = self.database.clone().map(|url| {
+            let groups = self.groups.clone();
+            Box::new(move || embedded_database(&url, groups.clone())) as DatabaseOpener
+        });
+        CrashTest {
+            run: self.run.clone(),
+            drive: self.drive.clone(),
+            check: self.check.clone(),
+            reset: self.reset.clone(),
+            database,
+            no_early_timers: self.no_early_timers,
+            at: self.at.clone(),
+            max_visits: self.max_visits,
+            timeout: self.timeout,
+        }
+    }
+
     /// Returns the command line that repeats one round.
     fn command_for(&self, scenario: &Scenario) -> Result<String> {
         let at = scenario.to_string();
@@ -91,72 +92,71 @@ impl CrashTestOptions {
     }
 }
 
-/// The command fails at the first round whose check fails, because the data of later rounds may depend on it.
 pub(crate) async fn run(options: &CrashTestOptions) -> Result<OutputTable> {
-    environment::reject_overrides()?;
+    let test = options.to_test();
     // The commands have process groups of their own, which end when the test is dropped.
     let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::AlwaysFinishShutdown)?;
-    shutdown.run_until_cancelled(Box::pin(run_rounds(options))).await.context("the crash test was interrupted")?
+    let running = mq_crash_test::run(&test, &print_progress);
+    let report = shutdown.run_until_cancelled(running).await.context("the crash test was interrupted")??;
+    let Some(FailedRound { scenario, error }) = &report.failure else { return Ok(summary(&report)) };
+    let repeat = options.command_for(scenario)?;
+    let failure = format!("in the round {scenario}, {}", crate::format_error(error));
+    let table = OutputTable::report(format!("\nTo repeat it: {repeat}"), document(&report, Some(&repeat)));
+    Ok(table.failures(vec![failure]))
 }
 
-async fn run_rounds(options: &CrashTestOptions) -> Result<OutputTable> {
-    let mut summary = Summary::default();
-    print_line("The first round learns the service's subscriptions and crash points.");
-    let first = match run_round(options, &Scenario::InOrder, &BTreeSet::new(), "[1]").await {
-        Ok(report) => report,
-        Err(error) => return Ok(summary.fail(&Scenario::InOrder, &error, &options.command_for(&Scenario::InOrder)?)),
-    };
-    summary.add(&Scenario::InOrder, &first);
-    let mut plan = match &options.at {
-        Some(scenario) => RoundPlan::only(scenario),
-        None => RoundPlan::from_visits(&first.visits, options.max_visits),
-    };
-    if plan.omitted_visits > 0 {
-        print_line(format_args!("{} later visits are left out; raise --max-visits to try them.", plan.omitted_visits));
+fn print_progress(progress: Progress<'_>) {
+    match progress {
+        Progress::Line(line) => print_line(line),
+        Progress::Timeline(explanation) => print_timeline(explanation),
+        Progress::TimersFired => print_line(format_args!("\nThis round has fired timers. Note that {TIMER_RULE}.")),
     }
-    while let Some(scenario) = plan.pop() {
-        let number = summary.rounds() + 1;
-        let position = format!("[{number}/{}]", number + plan.remaining());
-        let report = match run_round(options, &scenario, &first.subscriptions, &position).await {
-            Ok(report) => report,
-            Err(error) => return Ok(summary.fail(&scenario, &error, &options.command_for(&scenario)?)),
-        };
-        summary.add(&scenario, &report);
-        if options.at.is_none()
-            && !report.has_missed_crash
-            && let Scenario::Crashes(crashes) = &scenario
-        {
-            plan.add_recovery(crashes, &report.visits);
-        }
-    }
-    Ok(summary.finish())
 }
 
-/// Runs a round, and runs it once more if its crash has not happened.
-async fn run_round(
-    options: &CrashTestOptions,
-    scenario: &Scenario,
-    expected: &BTreeSet<Subscription>,
-    position: &str,
-) -> Result<RoundReport> {
-    let title = format!("{position} {scenario}");
-    let mut report = attempt(options, scenario, expected, &title).await?;
-    if report.has_missed_crash {
-        print_line(format_args!("{title}: not reached, trying again"));
-        report = attempt(options, scenario, expected, &title).await?;
+/// Returns the result of a test without a failed round. It is a failure unless most planned crashes have happened.
+fn summary(report: &Report) -> OutputTable {
+    let mut lines = vec![format!("\nThe check has passed in {} of {} rounds.", report.passed_rounds, report.rounds())];
+    for crash in &report.missed_crashes {
+        lines.push(format!("Not tested, because the crash did not happen in two attempts: {crash}"));
     }
-    print_line(format_args!("{title}: {}", if report.has_missed_crash { "not reached" } else { "ok" }));
-    Ok(report)
+    lines.extend(partial_rounds(report).iter().map(|round| format!("Tested only in part: {round}")));
+    for subscription in report.unserved() {
+        lines.push(format!("Not tested, because it got no message: {subscription}"));
+    }
+    if report.served.is_empty() {
+        lines.push("No group has received a message, so no handler is tested.".to_owned());
+    }
+    if !report.has_crash_points {
+        lines
+            .push("A Rust service gets further rounds if it is built with `--features txn-sdk/failpoints`.".to_owned());
+    }
+    let mut failures = Vec::new();
+    if report.lacks_crashes() {
+        failures.push(format!(
+            "only {} of {} planned crashes have happened: let --drive do the same in each round, with --reset or new \
+             ids, and check the name in --at",
+            report.passed_crashes,
+            report.passed_crashes + report.missed_crashes.len()
+        ));
+    }
+    OutputTable::report(lines.join("\n"), document(report, None)).failures(failures)
 }
 
-async fn attempt(
-    options: &CrashTestOptions,
-    scenario: &Scenario,
-    expected: &BTreeSet<Subscription>,
-    title: &str,
-) -> Result<RoundReport> {
-    let round = Box::pin(Round::start(options, scenario, expected)).await?;
-    Box::pin(round.run(title)).await
+fn partial_rounds(report: &Report) -> Vec<String> {
+    report.omissions.iter().map(|(scenario, omission)| format!("{scenario}, because {omission}")).collect()
+}
+
+/// `repeat` is the command line that repeats the failed round.
+fn document(report: &Report, repeat: Option<&str>) -> Value {
+    let entry = |it: &Subscription| json!({"group": it.group, "topic": it.topic, "tag": it.tag});
+    json!({
+        "passed": report.passed_rounds,
+        "missedCrashes": report.missed_crashes.iter().map(Scenario::to_string).collect::<Vec<_>>(),
+        "partialRounds": partial_rounds(report),
+        "subscriptionsWithoutMessage": report.unserved().into_iter().map(entry).collect::<Vec<_>>(),
+        "failedRound": report.failure.as_ref().map(|failure| failure.scenario.to_string()),
+        "repeat": repeat,
+    })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use mq_client::ReceivedMessage;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::properties::name;
 
-use super::message::{TestMessage, is_user_topic};
+use crate::message::{TestMessage, is_user_topic};
 
 /// The test waits for a timer of up to this length, so a service that reads the clock can be tested with short ones.
 const MAX_SHORT_DELAY: Duration = Duration::from_secs(10);
@@ -17,15 +17,15 @@ const ARRIVAL_MARGIN: Duration = Duration::from_secs(2);
 /// A timer's handler may set the next timer without end, as a monthly bill does.
 const MAX_GENERATIONS: usize = 5;
 
-pub(super) struct Timer {
-    pub(super) message: TestMessage,
+pub(crate) struct Timer {
+    pub(crate) message: TestMessage,
     log_offset: LogOffset,
     stored_at: UnixMillis,
     slot: UnixMillis,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TimerAction {
+pub(crate) enum TimerAction {
     /// The broker delivers it within this time.
     Wait(Duration),
     FireEarly,
@@ -51,7 +51,7 @@ impl Timer {
         Some(Self { message, log_offset: record.log_offset, stored_at, slot })
     }
 
-    pub(super) fn action(&self, now: UnixMillis) -> TimerAction {
+    pub(crate) fn action(&self, now: UnixMillis) -> TimerAction {
         if self.slot > now && self.slot.since(self.stored_at) > MAX_SHORT_DELAY {
             return TimerAction::FireEarly;
         }
@@ -60,7 +60,7 @@ impl Timer {
 }
 
 /// Returns the timers that were not recalled.
-pub(super) fn timers_in(records: &[ReceivedMessage], levels: &DelayLevels) -> Vec<Timer> {
+pub(crate) fn timers_in(records: &[ReceivedMessage], levels: &DelayLevels) -> Vec<Timer> {
     let recalls = records.iter().filter(|record| record.property(name::TIMER_DELETE_KEY).is_some());
     let recalled: Vec<_> = recalls.map(|recall| &recall.message_id).collect();
     let waiting = records.iter().filter(|record| !recalled.contains(&&record.message_id));
@@ -69,7 +69,7 @@ pub(super) fn timers_in(records: &[ReceivedMessage], levels: &DelayLevels) -> Ve
 
 /// Orders timers as they would arrive if the test waited for each of them.
 #[derive(Default)]
-pub(super) struct TimerQueue {
+pub(crate) struct TimerQueue {
     /// Each timer that was seen. The value is `None` once it has had its turn.
     ranks: BTreeMap<LogOffset, Option<TimerRank>>,
     /// The last timer that was returned, which counts as the cause of all new ones.
@@ -85,7 +85,7 @@ struct TimerRank {
 
 impl TimerQueue {
     /// Returns the next one among all timers of the round, or `None` if each has had its turn.
-    pub(super) fn next(&mut self, timers: Vec<Timer>) -> Option<Timer> {
+    pub(crate) fn next(&mut self, timers: Vec<Timer>) -> Option<Timer> {
         for timer in &timers {
             let rank = match self.last {
                 Some(cause) => TimerRank {

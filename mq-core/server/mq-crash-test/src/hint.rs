@@ -1,6 +1,6 @@
 //! Chooses the hint for a failed round. A wrong hint is worse than none, so each needs evidence. Does no IO.
 
-use super::plan::Scenario;
+use crate::plan::Scenario;
 
 const TIMER: &str = "the check passed until a timer fired, so look at its handler. Pass --no-early-timers only if that \
     handler reads the clock";
@@ -30,17 +30,17 @@ const AFTER_HANDLER: [&str; 2] = ["inbox-after-effect", "inbox-commit-sent"];
 
 /// What a failed round has observed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Evidence {
+pub(crate) struct Evidence {
     /// The check has found wrong data. Otherwise the round has failed for another reason, such as a timeout.
-    pub(super) has_failed_check: bool,
-    pub(super) has_passed_before_timers: bool,
-    pub(super) has_reordered: bool,
-    pub(super) has_crashed_in_handler: bool,
+    pub(crate) has_failed_check: bool,
+    pub(crate) has_passed_before_timers: bool,
+    pub(crate) has_reordered: bool,
+    pub(crate) has_crashed_in_handler: bool,
     /// The earlier rounds have excluded their causes. `--at` skips them.
-    pub(super) follows_all_rounds: bool,
+    pub(crate) follows_all_rounds: bool,
 }
 
-pub(super) fn likely_cause(scenario: &Scenario, evidence: Evidence) -> Option<&'static str> {
+pub(crate) fn likely_cause(scenario: &Scenario, evidence: Evidence) -> Option<&'static str> {
     match scenario {
         _ if !evidence.has_failed_check => None,
         Scenario::Reversed => evidence.has_reordered.then_some(ORDER),
@@ -54,7 +54,7 @@ pub(super) fn likely_cause(scenario: &Scenario, evidence: Evidence) -> Option<&'
 }
 
 /// Returns true if a process that visited these points was running a handler at its end.
-pub(super) fn ends_in_handler(visits: &[String]) -> bool {
+pub(crate) fn ends_in_handler(visits: &[String]) -> bool {
     let count = |point: &str| visits.iter().filter(|visit| *visit == point).count();
     count("inbox-before-row") > count("inbox-before-ack")
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 use mq_admin::QueueProgress;
 
 /// How long a handler may take before the test continues with the next message. It may be waiting for that one.
-pub(super) const HANDLER_WAIT: Duration = Duration::from_secs(3);
+pub(crate) const HANDLER_WAIT: Duration = Duration::from_secs(3);
 /// A Rust service without crash points rolls back the transaction of a killed process only after this time.
 const TRANSACTION_DEADLINE: Duration = Duration::from_secs(60);
 
-pub(super) struct PendingWork {
-    pub(super) kind: WorkKind,
-    pub(super) description: String,
+pub(crate) struct PendingWork {
+    pub(crate) kind: WorkKind,
+    pub(crate) description: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WorkKind {
+pub(crate) enum WorkKind {
     /// A message waits for its relay, or for a group to read it.
     Transfer,
     /// A half message is open.
@@ -27,14 +27,14 @@ pub(super) enum WorkKind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WaitGoal {
+pub(crate) enum WaitGoal {
     /// Each group has read all messages, so the test knows all that it has to deliver.
     AllRead,
     AllHandled,
 }
 
 impl PendingWork {
-    pub(super) fn in_queue(group: &str, progress: &QueueProgress) -> Vec<Self> {
+    pub(crate) fn in_queue(group: &str, progress: &QueueProgress) -> Vec<Self> {
         let topic = &progress.queue.topic;
         let read_ahead = progress.in_flight.saturating_sub(progress.popped);
         let mut pending = Vec::new();
@@ -52,7 +52,7 @@ impl PendingWork {
 
 impl WorkKind {
     /// Returns true if a wait that has lasted this long must continue.
-    pub(super) fn delays(self, goal: WaitGoal, waited: Duration) -> bool {
+    pub(crate) fn delays(self, goal: WaitGoal, waited: Duration) -> bool {
         match self {
             Self::Transfer | Self::Verdict => true,
             Self::Stalled => waited < HANDLER_WAIT,
@@ -61,7 +61,7 @@ impl WorkKind {
     }
 
     /// Returns after how long this work fails the round.
-    pub(super) fn limit(self, timeout: Duration) -> Duration {
+    pub(crate) fn limit(self, timeout: Duration) -> Duration {
         if self == Self::Verdict { timeout + TRANSACTION_DEADLINE } else { timeout }
     }
 }

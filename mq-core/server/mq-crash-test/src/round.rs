@@ -16,17 +16,15 @@ use tokio::time::{Instant, sleep, timeout};
 use txn_commands::start_relay;
 use txn_sdk::{RelayOptions, TxnRelay};
 
-use super::CrashTestOptions;
-use super::broker::RoundBroker;
-use super::hint::{Evidence, ends_in_handler, likely_cause};
-use super::interceptor::{Delivery, DeliveryOrder, Interceptor, Subscription};
-use super::pending::{HANDLER_WAIT, WaitGoal};
-use super::plan::{Acknowledgements, Scenario};
-use super::service::{OutputTail, ScriptError, ShellCommand, visits_file};
-use super::timers::{Timer, TimerAction, TimerQueue, timers_in};
-use crate::admin::TIMER_RULE;
-use crate::banner::print_line;
-use crate::relay::embedded_database;
+use crate::broker::RoundBroker;
+use crate::hint::{Evidence, ends_in_handler, likely_cause};
+use crate::interceptor::{Delivery, DeliveryOrder, Interceptor, Subscription};
+use crate::options::{CrashTest, DatabaseOpener};
+use crate::pending::{HANDLER_WAIT, WaitGoal};
+use crate::plan::{Acknowledgements, Scenario};
+use crate::progress::{Observer, Progress};
+use crate::service::{OutputTail, ScriptError, ShellCommand, visits_file};
+use crate::timers::{Timer, TimerAction, TimerQueue, timers_in};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SCRIPT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -47,20 +45,20 @@ const MAX_KILLS: usize = 20;
 const MAX_DELIVERIES: usize = 500;
 
 /// What a round has observed, if its check has passed.
-pub(super) struct RoundReport {
-    pub(super) subscriptions: BTreeSet<Subscription>,
+pub(crate) struct RoundReport {
+    pub(crate) subscriptions: BTreeSet<Subscription>,
     /// The subscriptions that have got a message.
-    pub(super) served: BTreeSet<Subscription>,
+    pub(crate) served: BTreeSet<Subscription>,
     /// The points that the service has visited after its last planned crash.
-    pub(super) visits: Vec<String>,
+    pub(crate) visits: Vec<String>,
     /// The service has not crashed as planned, for example because it has handled two messages in one batch this time.
-    pub(super) has_missed_crash: bool,
-    pub(super) omissions: BTreeSet<Omission>,
+    pub(crate) has_missed_crash: bool,
+    pub(crate) omissions: BTreeSet<Omission>,
 }
 
 /// Why a round has done only a part of its scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Omission {
+pub enum Omission {
     HoldExpired,
     KillLimit,
 }
@@ -80,11 +78,12 @@ impl fmt::Display for Omission {
     }
 }
 
-pub(super) struct Round<'a> {
-    options: &'a CrashTestOptions,
+pub(crate) struct Round<'a> {
+    options: &'a CrashTest,
     scenario: &'a Scenario,
     /// The subscriptions of the first round. The broker may not know them while the service starts.
     expected: &'a BTreeSet<Subscription>,
+    observer: Observer<'a>,
     relay: Option<TxnRelay>,
     broker: RoundBroker,
     directory: TempDir,
@@ -100,10 +99,11 @@ pub(super) struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    pub(super) async fn start(
-        options: &'a CrashTestOptions,
+    pub(crate) async fn start(
+        options: &'a CrashTest,
         scenario: &'a Scenario,
         expected: &'a BTreeSet<Subscription>,
+        observer: Observer<'a>,
     ) -> Result<Self> {
         let interceptor = Interceptor::new(scenario.crashes().is_empty());
         let broker = Box::pin(RoundBroker::start(interceptor, options.timeout)).await;
@@ -111,6 +111,7 @@ impl<'a> Round<'a> {
             options,
             scenario,
             expected,
+            observer,
             relay: None,
             broker: broker.context("cannot start the test's broker")?,
             directory: TempDir::new()?,
@@ -123,17 +124,18 @@ impl<'a> Round<'a> {
             check_before_timers: None,
         };
         if let Some(reset) = &options.reset {
-            round.command("--reset", reset).run(options.timeout).await?.inspect_err(ScriptError::print_output)?;
+            let result = round.command("--reset", reset).run(options.timeout).await?;
+            result.inspect_err(|error| error.show_output(observer))?;
         }
         // The relay starts after the reset, which may delete the database.
-        if let Some(url) = &options.database {
-            round.relay = Some(Box::pin(round.open_relay(url)).await.context("the relay cannot start")?);
+        if let Some(open_database) = &options.database {
+            round.relay = Some(Box::pin(round.open_relay(open_database)).await.context("the relay cannot start")?);
         }
         Ok(round)
     }
 
-    async fn open_relay(&self, url: &str) -> Result<TxnRelay> {
-        let database = embedded_database(url, self.options.groups.clone())?;
+    async fn open_relay(&self, open_database: &DatabaseOpener) -> Result<TxnRelay> {
+        let database = open_database()?;
         let name_servers = self.broker.addresses().name_servers;
         let options = RelayOptions { name_servers, security: Some(SecurityOptions::default()), max_connections: None };
         let relay = start_relay(options, vec![database])?;
@@ -142,25 +144,25 @@ impl<'a> Round<'a> {
     }
 
     /// `title` names the round if it fails.
-    pub(super) async fn run(mut self, title: &str) -> Result<RoundReport> {
+    pub(crate) async fn run(mut self, title: &str) -> Result<RoundReport> {
         let command = self.command("--run", &self.options.run);
         let directory = self.directory.path().to_owned();
         let mut service = command.into_service(directory, self.scenario.crashes(), self.service_output.clone());
         let result = Box::pin(self.play(&mut service)).await;
         // The timelines come first, because the service reads its inbox for them.
         if let Err(error) = &result {
-            print_line(format_args!("{title}: FAILED"));
-            Box::pin(self.print_failure(error)).await;
+            self.observer.line(format_args!("{title}: FAILED"));
+            Box::pin(self.show_failure(error)).await;
         }
         service.kill().await?;
         if let Err(error) = &result {
-            self.service_output.print("--run");
+            self.service_output.show("--run", self.observer);
             if let Some(cause) = likely_cause(self.scenario, self.evidence(error)) {
-                print_line(format_args!("\nThe likely cause: {cause}."));
+                self.observer.line(format_args!("\nThe likely cause: {cause}."));
             }
-            // This is printed even without a hint, because a check that needs a timer's effect always fails before the timer.
+            // This is shown even without a hint, because a check that needs a timer's effect always fails before the timer.
             if self.check_before_timers.is_some() {
-                print_line(format_args!("\nThis round has fired timers. Note that {TIMER_RULE}."));
+                self.observer.notify(Progress::TimersFired);
             }
         }
         if let Some(relay) = self.relay.take() {
@@ -259,7 +261,7 @@ impl<'a> Round<'a> {
             }
             if !is_announced && started.elapsed() > GIVE_UP_AFTER {
                 is_announced = true;
-                print_line("No consumer has joined yet. The test waits for one until --timeout ends.");
+                self.observer.line("No consumer has joined yet. The test waits for one until --timeout ends.");
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -287,7 +289,7 @@ impl<'a> Round<'a> {
         let deadline = Instant::now() + CHECK_GRACE_PERIOD;
         let mut result = service.run_during(self.check_once()).await?;
         if result.is_err() {
-            print_line(format_args!(
+            self.observer.line(format_args!(
                 "The check of {} fails for now, and is repeated for up to {} s.",
                 self.scenario,
                 CHECK_GRACE_PERIOD.as_secs()
@@ -429,21 +431,21 @@ impl<'a> Round<'a> {
         }
     }
 
-    async fn print_failure(&self, error: &anyhow::Error) {
+    async fn show_failure(&self, error: &anyhow::Error) {
         if let Some(script) = error.downcast_ref::<ScriptError>() {
-            script.print_output();
+            script.show_output(self.observer);
         }
         if !self.steps.is_empty() {
-            print_line("\nWhat the test did:");
+            self.observer.line("\nWhat the test did:");
             for step in &self.steps {
-                print_line(format_args!("    {step}"));
+                self.observer.line(format_args!("    {step}"));
             }
         }
         // In the other rounds, a timeline would show the test's copies as the service's messages.
         if !self.scenario.crashes().is_empty()
-            && let Err(error) = Box::pin(self.broker.print_timelines()).await
+            && let Err(error) = Box::pin(self.broker.show_timelines(self.observer)).await
         {
-            print_line(format_args!("Cannot read the timelines of the messages: {error:#}"));
+            self.observer.line(format_args!("Cannot read the timelines of the messages: {error:#}"));
         }
     }
 

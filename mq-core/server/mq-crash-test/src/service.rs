@@ -12,9 +12,9 @@ use mq_process::failpoints::{FAILPOINTS_VARIABLE, VISITS_VARIABLE};
 use mq_process::{CrashDriver, Process, ProcessStart};
 use tokio::process::Command;
 
-use super::environment::BrokerAddresses;
-use super::plan::Crash;
-use crate::banner::print_line;
+use crate::environment::BrokerAddresses;
+use crate::plan::Crash;
+use crate::progress::Observer;
 
 /// How many lines of a command's output a failure shows.
 const MAX_LINES: usize = 15;
@@ -23,7 +23,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The last lines of a command's output.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OutputTail(Arc<Mutex<VecDeque<String>>>);
+pub(crate) struct OutputTail(Arc<Mutex<VecDeque<String>>>);
 
 impl OutputTail {
     fn push(&self, line: &str) {
@@ -34,26 +34,26 @@ impl OutputTail {
         lines.push_back(line.to_owned());
     }
 
-    pub(super) fn print(&self, flag: &str) {
+    pub(crate) fn show(&self, flag: &str, observer: Observer<'_>) {
         let lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !lines.is_empty() {
-            print_line(format_args!("\nThe last output of {flag}:"));
-            lines.iter().for_each(|line| print_line(format_args!("    {line}")));
+            observer.line(format_args!("\nThe last output of {flag}:"));
+            lines.iter().for_each(|line| observer.line(format_args!("    {line}")));
         }
     }
 }
 
 /// A command line of the user.
-pub(super) struct ShellCommand {
+pub(crate) struct ShellCommand {
     /// The flag that has named it, such as `--check`.
-    pub(super) flag: &'static str,
-    pub(super) line: String,
-    pub(super) addresses: BrokerAddresses,
+    pub(crate) flag: &'static str,
+    pub(crate) line: String,
+    pub(crate) addresses: BrokerAddresses,
 }
 
 /// A script has exited with an error, or has not ended in time.
 #[derive(Debug)]
-pub(super) struct ScriptError {
+pub(crate) struct ScriptError {
     flag: &'static str,
     /// `None` after a timeout.
     status: Option<ExitStatus>,
@@ -62,12 +62,12 @@ pub(super) struct ScriptError {
 
 impl ScriptError {
     /// Returns true if the check has run to its end and has found wrong data.
-    pub(super) fn is_failed_check(&self) -> bool {
+    pub(crate) fn is_failed_check(&self) -> bool {
         self.flag == "--check" && self.status.is_some()
     }
 
-    pub(super) fn print_output(&self) {
-        self.output.print(self.flag);
+    pub(crate) fn show_output(&self, observer: Observer<'_>) {
+        self.output.show(self.flag, observer);
     }
 }
 
@@ -84,7 +84,7 @@ impl std::error::Error for ScriptError {}
 
 impl ShellCommand {
     /// Runs a script. The inner error is a failing exit status, after which the caller may repeat it.
-    pub(super) async fn run(&self, timeout: Duration) -> Result<Result<(), ScriptError>> {
+    pub(crate) async fn run(&self, timeout: Duration) -> Result<Result<(), ScriptError>> {
         let flag = self.flag;
         let output = OutputTail::default();
         let mut process = spawn(flag, &mut self.command(), &output)?;
@@ -105,7 +105,7 @@ impl ShellCommand {
     }
 
     /// Returns the driver of the service that this command runs. The service records its visits in `directory`.
-    pub(super) fn into_service(self, directory: PathBuf, planned: &[Crash], output: OutputTail) -> CrashDriver {
+    pub(crate) fn into_service(self, directory: PathBuf, planned: &[Crash], output: OutputTail) -> CrashDriver {
         CrashDriver::new(planned.iter().map(Crash::failpoints).collect(), move |start| {
             let ProcessStart { crashes, failpoints } = start;
             let mut command = self.command();
@@ -123,6 +123,6 @@ fn spawn(name: &str, command: &mut Command, output: &OutputTail) -> io::Result<P
 }
 
 /// Returns the file in which the service records its visits after this many crashes.
-pub(super) fn visits_file(directory: &Path, crashes: usize) -> PathBuf {
+pub(crate) fn visits_file(directory: &Path, crashes: usize) -> PathBuf {
     directory.join(format!("visits-{crashes}"))
 }

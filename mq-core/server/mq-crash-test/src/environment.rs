@@ -11,13 +11,13 @@ const BROKER_PREFIXES: [&str; 6] =
 const BROKER_PROPERTIES: [&str; 2] = ["-Dcheckback.broker", "-Drocketmq.name"];
 
 /// The addresses of the test's servers.
-pub(super) struct BrokerAddresses {
-    pub(super) name_servers: String,
-    pub(super) grpc: String,
+pub(crate) struct BrokerAddresses {
+    pub(crate) name_servers: String,
+    pub(crate) grpc: String,
 }
 
 impl BrokerAddresses {
-    pub(super) fn apply(&self, command: &mut Command) {
+    pub(crate) fn apply(&self, command: &mut Command) {
         for (name, _) in std::env::vars_os() {
             if is_broker_variable(&name.to_string_lossy()) {
                 command.env_remove(name);
@@ -28,7 +28,7 @@ impl BrokerAddresses {
 }
 
 /// Fails if a variable names a broker among other settings. Removing it could point the service at another database.
-pub(super) fn reject_overrides() -> Result<()> {
+pub(crate) fn reject_overrides() -> Result<()> {
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
         ensure!(

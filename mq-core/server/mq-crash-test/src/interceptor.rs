@@ -12,17 +12,17 @@ use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
 use mq_protocol::topic;
 
-use super::message::{TestMessage, is_user_topic};
+use crate::message::{TestMessage, is_user_topic};
 
 /// The libraries ask for 30 s. A handler that fails until another message has arrived is right, and must not time the round out.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A topic that a group consumes, or one tag of it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Subscription {
-    pub(super) group: String,
-    pub(super) topic: String,
-    pub(super) tag: Option<String>,
+pub struct Subscription {
+    pub group: String,
+    pub topic: String,
+    pub tag: Option<String>,
 }
 
 impl fmt::Display for Subscription {
@@ -37,11 +37,11 @@ impl fmt::Display for Subscription {
 
 /// A message that one group must get.
 #[derive(Clone, Debug)]
-pub(super) struct Delivery {
-    pub(super) group: String,
-    pub(super) message: TestMessage,
+pub(crate) struct Delivery {
+    pub(crate) group: String,
+    pub(crate) message: TestMessage,
     /// The position of the original, which is its rank in the order of publication.
-    pub(super) log_offset: LogOffset,
+    pub(crate) log_offset: LogOffset,
     /// `None` unless the message has an order key and the consumer is ordered.
     order_key: Option<String>,
 }
@@ -58,7 +58,7 @@ impl Delivery {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DeliveryOrder {
+pub(crate) enum DeliveryOrder {
     OldestFirst,
     /// As far as the guarantees allow.
     NewestFirst,
@@ -75,7 +75,7 @@ fn choose(withheld: &[Delivery], order: DeliveryOrder) -> Option<usize> {
     }
 }
 
-pub(super) struct Interceptor {
+pub(crate) struct Interceptor {
     /// If false, it only records the subscriptions that get a message.
     withholds: bool,
     state: Mutex<InterceptorState>,
@@ -91,32 +91,32 @@ struct InterceptorState {
 }
 
 impl Interceptor {
-    pub(super) fn new(withholds: bool) -> Self {
+    pub(crate) fn new(withholds: bool) -> Self {
         Self { withholds, state: Mutex::default() }
     }
 
-    pub(super) fn has_withheld(&self) -> bool {
+    pub(crate) fn has_withheld(&self) -> bool {
         !self.lock().withheld.is_empty()
     }
 
     /// Returns true if the first message was withheld at least this long ago.
-    pub(super) fn has_withheld_for(&self, duration: Duration) -> bool {
+    pub(crate) fn has_withheld_for(&self, duration: Duration) -> bool {
         self.lock().first_withheld_at.is_some_and(|at| at.elapsed() >= duration)
     }
 
-    pub(super) fn take(&self, order: DeliveryOrder) -> Option<Delivery> {
+    pub(crate) fn take(&self, order: DeliveryOrder) -> Option<Delivery> {
         let mut state = self.lock();
         let index = choose(&state.withheld, order)?;
         Some(state.withheld.remove(index))
     }
 
     /// Makes these deliveries due once more.
-    pub(super) fn repeat(&self, deliveries: &[Delivery]) {
+    pub(crate) fn repeat(&self, deliveries: &[Delivery]) {
         self.lock().withheld.extend_from_slice(deliveries);
     }
 
     /// Returns the subscriptions that have matched a message.
-    pub(super) fn served(&self) -> BTreeSet<Subscription> {
+    pub(crate) fn served(&self) -> BTreeSet<Subscription> {
         self.lock().served.clone()
     }
 

@@ -12,14 +12,14 @@ const ADDRESS: &str = "CRASH_TEST_ADDRESS";
 
 /// It keeps everything by which an inbox recognises the original.
 #[derive(Clone, Debug, Default)]
-pub(super) struct TestMessage {
-    pub(super) topic: ByteString,
-    pub(super) queue_id: QueueId,
-    pub(super) flag: i32,
-    pub(super) sys_flag: i32,
-    pub(super) born_timestamp: UnixMillis,
-    pub(super) properties: Properties,
-    pub(super) body: Bytes,
+pub(crate) struct TestMessage {
+    pub(crate) topic: ByteString,
+    pub(crate) queue_id: QueueId,
+    pub(crate) flag: i32,
+    pub(crate) sys_flag: i32,
+    pub(crate) born_timestamp: UnixMillis,
+    pub(crate) properties: Properties,
+    pub(crate) body: Bytes,
 }
 
 impl From<&record::Message> for TestMessage {
@@ -37,19 +37,19 @@ impl From<&record::Message> for TestMessage {
 }
 
 impl TestMessage {
-    pub(super) fn property(&self, name: &str) -> Option<&str> {
+    pub(crate) fn property(&self, name: &str) -> Option<&str> {
         self.properties.get(name).map(|value| &**value)
     }
 
     /// Returns a copy that only this group receives.
-    pub(super) fn addressed_to(&self, group: &str) -> Self {
+    pub(crate) fn addressed_to(&self, group: &str) -> Self {
         let mut copy = self.clone();
         copy.properties.set(ADDRESS, format!("{}{group}", self.address_prefix()));
         copy
     }
 
     /// Returns the group of a copy, or `None` for an original.
-    pub(super) fn addressee(&self) -> Option<&str> {
+    pub(crate) fn addressee(&self) -> Option<&str> {
         self.property(ADDRESS)?.strip_prefix(self.address_prefix().as_str())
     }
 
@@ -58,7 +58,7 @@ impl TestMessage {
     }
 
     /// Returns the properties without those that would make the message wait again.
-    pub(super) fn properties_to_send(&self) -> ByteString {
+    pub(crate) fn properties_to_send(&self) -> ByteString {
         let mut properties = self.properties.clone();
         for property in DELAY_PROPERTIES.into_iter().chain([name::TRANSACTION_PREPARED]) {
             properties.remove(property);
@@ -79,7 +79,7 @@ impl fmt::Display for TestMessage {
     }
 }
 
-pub(super) fn is_user_topic(name: &str) -> bool {
+pub(crate) fn is_user_topic(name: &str) -> bool {
     !topic::is_system(name) && !topic::is_retry_or_dead_letter(name)
 }
 

@@ -17,12 +17,11 @@ use mq_protocol::header::{ResetOffset, ResetOffsetOptions, UnregisterClient};
 use mq_protocol::{ByteString, topic};
 use tokio_util::sync::CancellationToken;
 
-use super::environment::BrokerAddresses;
-use super::interceptor::{Delivery, Interceptor, Subscription};
-use super::message::{TestMessage, is_user_topic};
-use super::pending::{PendingWork, WorkKind};
-use crate::admin;
-use crate::banner::print_line;
+use crate::environment::BrokerAddresses;
+use crate::interceptor::{Delivery, Interceptor, Subscription};
+use crate::message::{TestMessage, is_user_topic};
+use crate::pending::{PendingWork, WorkKind};
+use crate::progress::{Observer, Progress};
 
 const PRODUCER_GROUP: &str = "mq-crash-test";
 /// A message with an unwanted tag wakes no long poll, so the group passes it only when the poll ends.
@@ -33,8 +32,8 @@ const END_OF_QUEUE: UnixMillis = UnixMillis(-1);
 const MAX_TIMELINES: usize = 5;
 
 /// Fields drop in their order, and the servers stop only once the permit is gone.
-pub(super) struct RoundBroker {
-    pub(super) interceptor: Arc<Interceptor>,
+pub(crate) struct RoundBroker {
+    pub(crate) interceptor: Arc<Interceptor>,
     admin: Admin,
     master: Master,
     connection: Connection,
@@ -43,7 +42,7 @@ pub(super) struct RoundBroker {
 }
 
 impl RoundBroker {
-    pub(super) async fn start(interceptor: Interceptor, request_timeout: Duration) -> Result<Self> {
+    pub(crate) async fn start(interceptor: Interceptor, request_timeout: Duration) -> Result<Self> {
         let servers = TestBroker::start_with(Some(grpc_front_end), shorten_polls).await?;
         let interceptor = Arc::new(interceptor);
         servers.node().opened().await.set_delivery_hook(interceptor.clone());
@@ -55,20 +54,20 @@ impl RoundBroker {
         Ok(Self { interceptor, admin, master, connection, permit, servers })
     }
 
-    pub(super) fn addresses(&self) -> BrokerAddresses {
+    pub(crate) fn addresses(&self) -> BrokerAddresses {
         BrokerAddresses { name_servers: self.servers.name_servers(), grpc: self.servers.address().to_string() }
     }
 
-    pub(super) fn delay_levels(&self) -> &DelayLevels {
+    pub(crate) fn delay_levels(&self) -> &DelayLevels {
         &self.servers.node().config().delay_levels
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.admin.client().close();
     }
 
     /// Stores a message in its queue, and returns its offset there.
-    pub(super) async fn send(&self, message: &TestMessage) -> Result<QueueOffset> {
+    pub(crate) async fn send(&self, message: &TestMessage) -> Result<QueueOffset> {
         let group = ByteString::from_static(PRODUCER_GROUP);
         let properties = message.properties_to_send();
         let request = SendRequest {
@@ -86,7 +85,7 @@ impl RoundBroker {
     }
 
     /// Sends the copy of a withheld message to its group, and returns where it is.
-    pub(super) async fn deliver(&self, delivery: &Delivery) -> Result<PoppedMessageQuery> {
+    pub(crate) async fn deliver(&self, delivery: &Delivery) -> Result<PoppedMessageQuery> {
         let Delivery { group, message, .. } = delivery;
         let offset = self.send(&message.addressed_to(group)).await?;
         Ok(PoppedMessageQuery {
@@ -98,7 +97,7 @@ impl RoundBroker {
     }
 
     /// Returns true once the group has acknowledged a copy, or has reported its failure.
-    pub(super) async fn has_attempted(&self, copy: &PoppedMessageQuery) -> Result<bool> {
+    pub(crate) async fn has_attempted(&self, copy: &PoppedMessageQuery) -> Result<bool> {
         let queues = self.progress(&copy.group, &copy.topic).await?;
         let has_passed = queues.iter().any(|row| row.queue.queue_id == copy.queue_id && row.committed.0 > copy.offset);
         // A pop moves the offset before the acknowledgement.
@@ -107,7 +106,7 @@ impl RoundBroker {
     }
 
     /// Returns each connected consumer as its group and its client id.
-    pub(super) async fn consumers(&self) -> Result<Vec<(String, String)>> {
+    pub(crate) async fn consumers(&self) -> Result<Vec<(String, String)>> {
         let mut consumers = Vec::new();
         for group in self.user_groups().await? {
             let members = Box::pin(self.admin.members(&group)).await?;
@@ -117,7 +116,7 @@ impl RoundBroker {
     }
 
     /// Ends the queue locks of killed consumers, which would last up to a minute.
-    pub(super) async fn unregister(&self, killed: Vec<(String, String)>) -> Result<()> {
+    pub(crate) async fn unregister(&self, killed: Vec<(String, String)>) -> Result<()> {
         let service = self.permit.service();
         for (group, client_id) in killed {
             let consumer_group = Some(group.into());
@@ -128,7 +127,7 @@ impl RoundBroker {
     }
 
     /// Discards all acknowledgements, and the pops in flight.
-    pub(super) async fn rewind(&self) -> Result<()> {
+    pub(crate) async fn rewind(&self) -> Result<()> {
         let service = self.permit.service();
         let lags = Box::pin(self.admin.lags(&[])).await?;
         for lag in lags.iter().filter(|lag| is_user_topic(&lag.topic)) {
@@ -149,7 +148,7 @@ impl RoundBroker {
     }
 
     /// Returns the subscriptions that the broker knows from heartbeats or offsets, except those of broadcast consumers.
-    pub(super) async fn subscriptions(&self) -> Result<BTreeSet<Subscription>> {
+    pub(crate) async fn subscriptions(&self) -> Result<BTreeSet<Subscription>> {
         let mut found = BTreeSet::new();
         for group in self.user_groups().await? {
             let Some((_, consumers)) = Box::pin(self.admin.consumers(&group)).await?.pop() else { continue };
@@ -175,7 +174,7 @@ impl RoundBroker {
 
     /// Lists what has not happened yet, in the order in which a message travels, so that none slips between two readings.
     /// `expected` counts even while its consumers start. Fails for a message that only an operator would deliver.
-    pub(super) async fn pending_work(&self, expected: &BTreeSet<Subscription>) -> Result<Vec<PendingWork>> {
+    pub(crate) async fn pending_work(&self, expected: &BTreeSet<Subscription>) -> Result<Vec<PendingWork>> {
         let mut pending = self.pending_rows().await?;
         if let Some(half) =
             Box::pin(self.admin.transactions(&self.master, &TxnListQuery::default())).await?.rows.first()
@@ -222,7 +221,7 @@ impl RoundBroker {
     }
 
     /// Returns the messages of all queues of a topic.
-    pub(super) async fn read_topic(&self, name: &str) -> Result<Vec<ReceivedMessage>> {
+    pub(crate) async fn read_topic(&self, name: &str) -> Result<Vec<ReceivedMessage>> {
         let mut messages = Vec::new();
         for queue in Box::pin(self.admin.readable_queues(name)).await? {
             let add = |message: ReceivedMessage| {
@@ -235,7 +234,7 @@ impl RoundBroker {
     }
 
     /// Returns a key of each message that the service has sent.
-    pub(super) async fn message_keys(&self) -> Result<BTreeSet<String>> {
+    pub(crate) async fn message_keys(&self) -> Result<BTreeSet<String>> {
         let mut names = Box::pin(self.admin.user_topics()).await?;
         // A message that was rolled back, or that waits for its time, is not in its own topic.
         names.extend([topic::HALF, topic::TIMER, topic::SCHEDULE].map(str::to_owned));
@@ -248,21 +247,22 @@ impl RoundBroker {
         Ok(keys)
     }
 
-    pub(super) async fn print_timelines(&self) -> Result<()> {
+    pub(crate) async fn show_timelines(&self, observer: Observer<'_>) -> Result<()> {
         let keys = self.message_keys().await?;
         if keys.is_empty() {
-            print_line("\nThe test's broker has received no message, not even a half message.");
+            observer.line("\nThe test's broker has received no message, not even a half message.");
         } else {
-            print_line(
+            observer.line(
                 "\nA timeline has only what is stored. It does not show a run of a handler that the crash has ended.",
             );
         }
         for key in keys.iter().take(MAX_TIMELINES) {
-            print_line(format_args!("\nThe timeline of {key}:"));
-            admin::print_timeline(&Box::pin(self.admin.explain(key, None)).await?);
+            observer.line(format_args!("\nThe timeline of {key}:"));
+            let explanation = Box::pin(self.admin.explain(key, None)).await?;
+            observer.notify(Progress::Timeline(&explanation));
         }
         if keys.len() > MAX_TIMELINES {
-            print_line(format_args!("\n{} more keys have a timeline.", keys.len() - MAX_TIMELINES));
+            observer.line(format_args!("\n{} more keys have a timeline.", keys.len() - MAX_TIMELINES));
         }
         Ok(())
     }
