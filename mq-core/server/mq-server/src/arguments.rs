@@ -1,31 +1,27 @@
 //! The command line of `mq`.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::builder::{PossibleValuesParser, RangedU64ValueParser, TypedValueParser};
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::aot::Shell;
-use mq_broker::Host;
-use mq_namesrv::ControllerConfig;
 use mq_process::log::LogOptions;
 
-use crate::admin::{AclCommand, AdminOptions, ExplainOptions, OutboxCommand, TierCommand, UserCommand};
-use crate::bench::BenchOptions;
-use crate::cert::CertCommand;
-use crate::cluster::ClusterDirectoryCommand;
-use crate::console::{ConsoleArguments, UpConsoleOptions};
-use crate::crash_test::CrashTestOptions;
-use crate::doctor::DoctorOptions;
-use crate::environment;
-use crate::nodes::MAX_BROKERS;
-use crate::probe::ProbeOptions;
-use crate::relay::RelayArguments;
-use crate::security::{HELP_HEADING, ServerSecurityFlags};
-use crate::store::StoreCommand;
-
-/// RocketMQ's default ports.
-pub(crate) const NAMESRV_PORT: u16 = 9876;
+use crate::commands::admin::AdminOptions;
+use crate::commands::bench::BenchOptions;
+use crate::commands::cert::CertCommand;
+use crate::commands::cluster::ClusterDirectoryCommand;
+use crate::commands::crash_test::CrashTestOptions;
+use crate::commands::doctor::DoctorOptions;
+use crate::commands::explain::ExplainOptions;
+use crate::commands::outbox::OutboxCommand;
+use crate::commands::probe::ProbeOptions;
+use crate::commands::store::StoreCommand;
+use crate::commands::tier::TierCommand;
+use crate::commands::users::{AclCommand, UserCommand};
+use crate::options::environment;
+use crate::options::servers::{BrokerOptions, NamesrvOptions, UpOptions};
+use crate::serving::console::ConsoleArguments;
+use crate::serving::relay::RelayArguments;
 
 /// A message broker with transactional messages, for Apache RocketMQ's clients and tools.
 #[derive(Debug, Parser)]
@@ -113,102 +109,6 @@ pub(crate) enum Command {
     Completions { shell: Shell },
     /// Writes a man page for each command into a directory.
     Manpages { directory: PathBuf },
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct NamesrvOptions {
-    /// The port to listen on; 0 means any free port.
-    #[arg(long, default_value_t = NAMESRV_PORT)]
-    pub(crate) port: u16,
-    /// The address to listen on.
-    #[arg(long, default_value = "127.0.0.1")]
-    pub(crate) bind: Host,
-    /// The file that keeps the key-value configuration [default: in the directory of --controller, or else in memory only].
-    #[arg(long, value_name = "FILE")]
-    pub(crate) kv_config: Option<PathBuf>,
-    /// Also run a node of the controller, which elects the masters of replica groups. It keeps its file in this directory.
-    #[arg(long, value_name = "DIR")]
-    pub(crate) controller: Option<PathBuf>,
-    /// All name servers of the controller, this one included, `host:port` each, separated by `;` [default: this one alone].
-    #[arg(long, value_name = "ADDRESSES", requires = "controller")]
-    pub(crate) peers: Option<String>,
-    /// The `host:port` at which peers and tools reach this name server [default: from --bind and --port].
-    #[arg(long, value_name = "ADDRESS", requires = "controller")]
-    pub(crate) advertise: Option<String>,
-    /// How long a peer has to respond, in milliseconds. A new leader is elected after about twice this long without one.
-    #[arg(long, value_name = "MS", default_value_t = ControllerConfig::DEFAULT_PEER_TIMEOUT_MS)]
-    #[arg(requires = "controller", value_parser = clap::value_parser!(u64).range(50..=2000))]
-    pub(crate) peer_timeout: u64,
-    /// Serve metrics for Prometheus at this `IP:PORT`, such as 127.0.0.1:5558 [default: no metrics].
-    #[arg(long, value_name = "ADDRESS", env = "MQ_METRICS")]
-    pub(crate) metrics: Option<SocketAddr>,
-    #[command(flatten)]
-    pub(crate) security: ServerSecurityFlags,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct BrokerOptions {
-    #[command(flatten)]
-    pub(crate) store: BrokerConfigOptions,
-    /// Name servers, `host:port` each, separated by `;`. Overrides namesrvAddr of broker.conf.
-    #[arg(short, long, value_name = "ADDRESSES", env = "NAMESRV_ADDR")]
-    pub(crate) namesrv: Option<String>,
-    #[command(flatten)]
-    pub(crate) security: ServerSecurityFlags,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct UpOptions {
-    #[command(flatten)]
-    pub(crate) store: BrokerConfigOptions,
-    /// The name server's port; 0 means any free port.
-    #[arg(long, default_value_t = NAMESRV_PORT)]
-    pub(crate) namesrv_port: u16,
-    /// With 3 or 5, start that many name servers and replicas as child processes. The name servers' ports count up by 1, and the
-    /// replicas' by 10.
-    #[arg(long, default_value = "1", value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|count| count.parse::<usize>()))]
-    pub(crate) nodes: usize,
-    /// Start this many brokers as one cluster: broker-a, broker-b and so on. Each is a replica group of --nodes child processes.
-    #[arg(long, default_value_t = 1, value_parser = RangedU64ValueParser::<usize>::new().range(1..=MAX_BROKERS as u64))]
-    pub(crate) brokers: usize,
-    /// Also run a relay for the database at this URL, such as postgres://shop@localhost/shop or sqlite://shop.db, and create the
-    /// checkback_* tables there. In production, run `mq relay` instead.
-    #[arg(long, value_name = "URL")]
-    pub(crate) database: Option<String>,
-    #[command(flatten)]
-    pub(crate) console: UpConsoleOptions,
-    #[command(flatten)]
-    pub(crate) security: ServerSecurityFlags,
-}
-
-#[derive(Debug, Default, Args)]
-pub(crate) struct BrokerConfigOptions {
-    /// A file of settings under RocketMQ's names. Flags and environment variables override it.
-    #[arg(short, long, value_name = "broker.conf")]
-    pub(crate) config: Option<PathBuf>,
-    /// A setting of broker.conf; may be given several times. It overrides the variable MQ_CONF_KEY, the file, and changes by tools.
-    #[arg(long, value_name = "KEY=VALUE")]
-    pub(crate) set: Vec<String>,
-    /// The directory of messages and tables (storePathRootDir) [default: ~/store].
-    #[arg(long, value_name = "DIR")]
-    pub(crate) store: Option<PathBuf>,
-    /// The address to listen on (bindAddress) [default: 127.0.0.1].
-    #[arg(long)]
-    pub(crate) bind: Option<Host>,
-    /// The broker's port (listenPort) [default: 10911]; 0 means any free port.
-    #[arg(long)]
-    pub(crate) port: Option<u16>,
-    /// A port for gRPC clients (grpcServerPort) [default: 8081 if the broker's port is 10911]; 0 opens none. The broker's
-    /// port always serves gRPC, too.
-    #[arg(long)]
-    pub(crate) grpc_port: Option<u16>,
-}
-
-#[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct InsecureFlag {
-    /// Allow listening on an address that other machines can reach, although authentication or TLS is not enforcing.
-    #[arg(long, help_heading = HELP_HEADING)]
-    pub(crate) insecure: bool,
 }
 
 #[cfg(test)]

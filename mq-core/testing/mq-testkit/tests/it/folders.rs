@@ -1,14 +1,17 @@
-//! Checks the folders of `mq-broker` and `txn-sdk` against the drawings in docs/ARCHITECTURE.md: a path in their code must not
-//! lead to a higher folder. In the broker, only `remoting/` may know the frames of clients, and the reader hides the archive.
+//! Checks the folders of `mq-broker`, `mq-server` and `txn-sdk` against the drawings in docs/ARCHITECTURE.md: a path in their code
+//! must not lead to a higher folder. In the broker, only `remoting/` may know the frames of clients, and the reader hides the archive.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const PAGE: &str = include_str!("../../../../../docs/ARCHITECTURE.md");
 const BROKER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/mq-broker/src");
+const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/mq-server/src");
 const SDK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../txn/txn-sdk/src");
 /// The crates with a drawing, and their sources.
-const LAYERED_CRATES: [(&str, &str); 2] = [("mq-broker", BROKER), ("txn-sdk", SDK)];
+const LAYERED_CRATES: [(&str, &str); 3] = [("mq-broker", BROKER), ("mq-server", SERVER), ("txn-sdk", SDK)];
+/// The roots of a crate lie above all its folders, and are not drawn.
+const ROOTS: [&str; 2] = ["lib", "main"];
 
 /// The files below `remoting/` that call name servers or other brokers, which they do in frames.
 const CALLERS: [&str; 7] = [
@@ -128,7 +131,7 @@ fn every_folder_is_drawn() {
         let entries = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
         let mut found: Vec<String> =
             entries.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
-        found.retain(|name| name != "lib");
+        found.retain(|name| !ROOTS.contains(&name.as_str()));
         found.sort();
         let mut drawn = drawn(package);
         drawn.sort_unstable();
@@ -141,7 +144,7 @@ fn folders_import_only_lower_folders() {
     let mut wrong = Vec::new();
     for (package, root) in LAYERED_CRATES {
         let folders = drawn(package);
-        for (file, text) in sources(root).iter().filter(|(file, _)| file != "lib.rs") {
+        for (file, text) in sources(root).iter().filter(|(file, _)| !ROOTS.contains(&file.trim_end_matches(".rs"))) {
             wrong.extend(upward_paths(&folders, file, text));
         }
     }

@@ -1,0 +1,193 @@
+//! `mq admin message`: sends, reads, finds and traces messages.
+
+use anyhow::{Result, ensure};
+use clap::Subcommand;
+use mq_admin::Admin;
+use mq_client::{ReceivedMessage, TRACE_TOPIC, TraceRecord, Verdict, property};
+use serde_json::{Map, Value};
+
+use super::dead_letters;
+use super::reader::{self, ReadMessagesOptions};
+use super::repeat::{self, RepeatMessagesOptions};
+use super::sender::{self, SendOptions};
+use crate::output::{OutputTable, timestamp};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum MessageSubcommand {
+    /// Shows one message, found by its offset id (from the send response) or by its unique key and topic.
+    Get {
+        id: String,
+        /// Take the id as a unique key in this topic.
+        #[arg(long)]
+        topic: Option<String>,
+    },
+    /// Sends one or several messages, and shows their queues, offsets and times.
+    Send(SendOptions),
+    /// Shows messages of a topic or of one of its queues, in the order in which they were stored. Commits no offset.
+    Read(ReadMessagesOptions),
+    /// Finds messages of a topic by a key: the newest 32 on each broker.
+    Query { topic: String, key: String },
+    /// Resends dead letters to their group, and to no other group.
+    Resend {
+        /// The consumer group.
+        group: String,
+        /// One of the messages' KEYS, or a unique key.
+        #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        key: String,
+    },
+    /// Repeats messages that a group's inbox has already recorded. Without --apply it only shows them.
+    Repeat(RepeatMessagesOptions),
+    /// Shows who sent a message, who handled it and how its transaction ended, as far as clients write traces.
+    Trace {
+        /// The message's unique key, or one of its KEYS.
+        #[arg(long)]
+        id: String,
+        /// The topic to which clients write traces.
+        #[arg(long, default_value = TRACE_TOPIC)]
+        trace_topic: String,
+    },
+}
+
+impl MessageSubcommand {
+    pub(super) fn is_mutating(&self) -> bool {
+        match self {
+            Self::Repeat(options) => options.apply,
+            _ => matches!(self, Self::Send(_) | Self::Resend { .. }),
+        }
+    }
+}
+
+pub(super) async fn message(admin: &Admin, command: &MessageSubcommand) -> Result<OutputTable> {
+    match command {
+        MessageSubcommand::Get { id, topic: None } => Ok(details(&admin.message_by_offset_id(id).await?)),
+        MessageSubcommand::Get { id, topic: Some(topic) } => {
+            let mut found = admin.messages_by_key(topic, id, true).await?;
+            ensure!(!found.is_empty(), "no message of {topic} has the unique key {id}");
+            // A failed delivery is stored again under the same key, so the first message is the one that was sent.
+            Ok(details(&found.swap_remove(0)))
+        }
+        MessageSubcommand::Send(options) => sender::send(admin, options).await,
+        MessageSubcommand::Read(options) => {
+            let found = reader::read(admin, options).await?;
+            if found.len() < options.limit() {
+                return Ok(list(&found));
+            }
+            Ok(list(&found).remark(format!("the limit of {} was reached; raise --count to look for more", found.len())))
+        }
+        MessageSubcommand::Query { topic, key } => {
+            let found = admin.messages_by_key(topic, key, false).await?;
+            ensure!(!found.is_empty(), "no message of {topic} has the key {key}");
+            Ok(list(&found))
+        }
+        MessageSubcommand::Resend { group, key } => dead_letters::resend(admin, group, key).await,
+        MessageSubcommand::Repeat(options) => repeat::repeat(admin, options).await,
+        MessageSubcommand::Trace { id, trace_topic } => {
+            let found = admin.traces(trace_topic, id).await?;
+            ensure!(!found.is_empty(), "{trace_topic} has no trace of {id}");
+            Ok(traces(&found))
+        }
+    }
+}
+
+/// The columns of a list of messages.
+const COLUMNS: [&str; 10] =
+    ["unique key", "offset id", "topic", "broker", "queue", "offset", "tags", "keys", "stored", "body"];
+
+fn list(messages: &[ReceivedMessage]) -> OutputTable {
+    let mut table = OutputTable::new(&COLUMNS).times(&["stored"]).truncated(&["body"]).optional(&[
+        "offset id",
+        "broker",
+        "tags",
+        "topic",
+        "unique key",
+    ]);
+    messages.iter().for_each(|message| table.row(row(message)));
+    table
+}
+
+/// A message as a JSON object with the columns of a list.
+pub(super) fn object(message: &ReceivedMessage) -> Value {
+    OutputTable::object(&COLUMNS, &row(message))
+}
+
+fn row(message: &ReceivedMessage) -> [Value; COLUMNS.len()] {
+    [
+        message.message_id.to_string().into(),
+        message.offset_message_id.to_string().into(),
+        message.topic.to_string().into(),
+        message.queue.broker_name.as_str().into(),
+        message.queue.queue_id.into(),
+        message.queue_offset.0.into(),
+        message.tags().into(),
+        message.property(property::KEYS).into(),
+        timestamp::format(message.store_timestamp),
+        String::from_utf8_lossy(&message.body).into(),
+    ]
+}
+
+fn traces(records: &[TraceRecord]) -> OutputTable {
+    let mut table = OutputTable::new(&["event", "at", "group", "took ms", "outcome", "topic", "broker"]).times(&["at"]);
+    for record in records {
+        let [event, group, took, outcome, topic, broker] = trace(record);
+        table.row([event, timestamp::format(record.at()), group, took, outcome, topic, broker]);
+    }
+    table
+}
+
+fn trace(record: &TraceRecord) -> [Value; 6] {
+    let word = |text: &str| Value::from(text);
+    let outcome = |success| word(if success { "success" } else { "failed" });
+    match record {
+        TraceRecord::Sent { group, message, cost_ms, success, .. } => [
+            word("sent"),
+            word(group),
+            (*cost_ms).into(),
+            outcome(*success),
+            word(&message.topic),
+            word(&message.broker),
+        ],
+        TraceRecord::Begun { group, failed_before, .. } => {
+            let before =
+                if *failed_before > 0 { format!("failed {failed_before} times before").into() } else { Value::Null };
+            [word("begun"), word(group), Value::Null, before, Value::Null, Value::Null]
+        }
+        TraceRecord::Handled { group, cost_ms, success, .. } => {
+            [word("handled"), word(group), (*cost_ms).into(), outcome(*success), Value::Null, Value::Null]
+        }
+        TraceRecord::Ended { group, message, verdict, by_check, .. } => {
+            let verdict = match verdict {
+                Verdict::Commit => "committed",
+                Verdict::Rollback => "rolled back",
+                Verdict::Unknown => "unknown",
+            };
+            let event = if *by_check { "checked" } else { "ended" };
+            [word(event), word(group), Value::Null, word(verdict), word(&message.topic), word(&message.broker)]
+        }
+    }
+}
+
+fn details(message: &ReceivedMessage) -> OutputTable {
+    let mut table = OutputTable::new(&["field", "value"]);
+    let mut field = |name: &str, value: Value| table.row([name.into(), value]);
+    field("unique key", message.message_id.to_string().into());
+    field("offset id", message.offset_message_id.to_string().into());
+    field("topic", message.topic.to_string().into());
+    field("queue", message.queue.queue_id.into());
+    field("queue offset", message.queue_offset.0.into());
+    field("log offset", message.log_offset.0.into());
+    field("born", timestamp::format_readable(message.born_timestamp));
+    field("stored", timestamp::format_readable(message.store_timestamp));
+    field("failed deliveries", message.reconsume_times.into());
+    let mut properties = Map::new();
+    for (name, value) in message.properties.iter() {
+        field(name, value.to_string().into());
+        properties.insert(name.to_string(), value.to_string().into());
+    }
+    field("body", String::from_utf8_lossy(&message.body).into());
+    let mut document = object(message);
+    document["log_offset"] = message.log_offset.0.into();
+    document["born"] = timestamp::format(message.born_timestamp);
+    document["failed_deliveries"] = message.reconsume_times.into();
+    document["properties"] = properties.into();
+    table.document(document)
+}
