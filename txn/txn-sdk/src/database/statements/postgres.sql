@@ -1,6 +1,7 @@
 -- The SDK's statements on PostgreSQL. A marker's state is 1, and a tombstone's is 2.
 -- statements.rs lists the names and describes the format. `none` says that this database does not need a statement.
--- Without NO LOAD BALANCE, Pgpool-II may send a query to a standby that lags.
+-- Without NO LOAD BALANCE, Pgpool-II may send a query to a standby that lags. Version 4.7.3 does so even in a transaction that has
+-- written: after a ROLLBACK TO, or if the write followed BEGIN in one request.
 
 -- name: begin_user
 BEGIN;
