@@ -51,9 +51,27 @@ pub fn shop_launcher(name: &str) -> Result<PathBuf> {
     workspace_binary(name)
 }
 
-/// An example of a crate of the workspace, found in the same way as [`workspace_binary`].
+/// An example of the SDK: the one in `$BUILT_SERVICES` if that is set, or found in the same way as [`workspace_binary`].
 pub fn example_binary(name: &str) -> Result<PathBuf> {
-    built("examples").map_or_else(|| build("--example", name), |directory| Ok(directory.join(name)))
+    let directory = built_services("rust").or_else(|| built("examples"));
+    directory.map_or_else(|| build("--example", name), |directory| Ok(directory.join(name)))
+}
+
+/// The directory with the sources of the programs that [`example_binary`] returns.
+#[must_use]
+pub fn example_sources() -> PathBuf {
+    built_services("rust").unwrap_or_else(|| workspace().join("txn/txn-sdk")).join("examples")
+}
+
+/// The directory with a language's example and driver: in `$BUILT_SERVICES` if that is set, and otherwise in `target`.
+#[must_use]
+pub fn service_directory(language: &str) -> PathBuf {
+    built_services(language).unwrap_or_else(|| workspace().join(format!("target/contract-{language}")))
+}
+
+/// `txn/clients/conformance/releases/Makefile` sets the variable, to run the tests on the programs or libraries of a release.
+fn built_services(language: &str) -> Option<PathBuf> {
+    std::env::var_os("BUILT_SERVICES").map(|directory| Path::new(&directory).join(format!("contract-{language}")))
 }
 
 fn built(kind: &str) -> Option<PathBuf> {

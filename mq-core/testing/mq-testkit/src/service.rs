@@ -10,9 +10,10 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 
-use mq_test_support::{eventually, workspace};
+use mq_test_support::eventually;
 use tempfile::TempDir;
 
+use crate::process::service_directory;
 use crate::programs::assert_declared;
 
 /// Longer output is cut at the front when it is printed.
@@ -81,7 +82,7 @@ impl Variant {
 
     fn command(self, program: &str, options: &ServiceOptions<'_>, arguments: &[&str]) -> Command {
         assert_declared("the services in other languages");
-        let mut command = Command::new(workspace().join(format!("target/contract-{}/{program}", self.language)));
+        let mut command = Command::new(service_directory(self.language).join(program));
         command.args(["--database", options.database, "--group", options.group]);
         command.args(["--broker", options.brokers]);
         command.args(arguments).envs(options.environment.iter().cloned());
@@ -100,17 +101,26 @@ pub struct ServiceProcess {
 
 impl ServiceProcess {
     /// Returns when the service is ready.
-    pub async fn start(mut command: Command) -> Self {
+    pub async fn start(command: Command) -> Self {
+        let mut service = Self::spawn(command);
+        service.responses("ready", 1).await;
+        service
+    }
+
+    /// Starts it without waiting. It runs in an empty directory, unless `command` names one.
+    #[must_use]
+    pub fn spawn(mut command: Command) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let log = |name: &str| File::create(directory.path().join(name)).unwrap();
-        command.env("HOME", directory.path()).current_dir(directory.path());
+        command.env("HOME", directory.path());
+        if command.get_current_dir().is_none() {
+            command.current_dir(directory.path());
+        }
         let child = command.stdin(Stdio::piped()).stdout(log("stdout")).stderr(log("stderr")).spawn();
         let hint = "`make -C txn/clients/LANGUAGE example driver` builds it";
         let child = child.unwrap_or_else(|error| panic!("{command:?}: {error}; {hint}"));
         let stdout = BufReader::new(File::open(directory.path().join("stdout")).unwrap());
-        let mut service = Self { child, stdout, incomplete_line: Vec::new(), responses: HashMap::new(), directory };
-        service.responses("ready", 1).await;
-        service
+        Self { child, stdout, incomplete_line: Vec::new(), responses: HashMap::new(), directory }
     }
 
     /// Sends a line to a driver. `command` may have options behind its first word.
@@ -170,7 +180,8 @@ impl ServiceProcess {
         self.read("stdout") + &self.read("stderr")
     }
 
-    fn assert_running(&mut self) {
+    /// Panics if it has ended.
+    pub fn assert_running(&mut self) {
         assert_eq!(self.child.try_wait().unwrap(), None, "the service has ended by itself");
     }
 

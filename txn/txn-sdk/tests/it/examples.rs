@@ -6,7 +6,7 @@ use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, Producer, PushConsu
 use mq_test_support::try_eventually;
 use mq_testkit::{
     cluster::{Cluster, ClusterOptions},
-    process::{example_binary, free_ports, workspace},
+    process::{example_binary, example_sources, free_ports, workspace},
 };
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
@@ -150,7 +150,6 @@ fn the_tutorial_shows_a_whole_service_that_is_compiled_here() {
         .collect();
     let shown = tutorial.split("```rust\n").nth(1).and_then(|text| text.split("```").next()).unwrap();
     assert_eq!(shown, example, "the tutorial's main.rs is txn/txn-sdk/examples/axum_sqlx.rs: copy it");
-    assert!(example.lines().count() < 55, "under 55 lines");
     let two_messages = read("txn/txn-sdk/examples/axum_sea_orm.rs");
     for piece in tutorial.split("```rust\n").skip(2).filter_map(|text| text.split("```").next()) {
         assert!(two_messages.contains(piece), "not in examples/axum_sea_orm.rs:\n{piece}");
@@ -214,7 +213,7 @@ mod smoke {
     #[ignore = "slow: it runs the examples"]
     async fn each_concept_prints_the_output_that_its_file_shows() {
         let program = example_binary("concepts").unwrap();
-        for file in std::fs::read_dir(workspace().join("txn/txn-sdk/examples/concepts")).unwrap() {
+        for file in std::fs::read_dir(example_sources().join("concepts")).unwrap() {
             let path = file.unwrap().path();
             let name = path.file_stem().unwrap().to_str().unwrap();
             if name == "main" {

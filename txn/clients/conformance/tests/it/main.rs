@@ -14,6 +14,7 @@ mod deployment;
 mod examples;
 mod features;
 mod filters;
+mod first_programs;
 mod go;
 mod inbox;
 mod isolation;

@@ -5,6 +5,7 @@ use std::process::{Command, Output};
 
 use mq_test_support::{equal, eventually, workspace};
 use mq_testkit::database::DatabaseKind;
+use mq_testkit::process::service_directory;
 use mq_testkit::relay::RelayProcess;
 use mq_testkit::service::ServiceProcess;
 use sqlx::{Connection, PgConnection};
@@ -36,7 +37,7 @@ impl NodeShop {
 
     fn node(&self, program: &str) -> Command {
         let mut node = Command::new("node");
-        node.arg(workspace().join("target/contract-node").join(program));
+        node.arg(service_directory("node").join(program));
         node.env("DATABASE_URL", &self.deployment.database.proxy().url);
         node.env("CHECKBACK_BROKER", &self.deployment.brokers);
         node
