@@ -87,14 +87,14 @@ impl MqProcess {
         let arguments = ["up", "-c", conf, "--store", store, "--port", "0", "--namesrv-port", "0"];
         let limited = format!("ulimit -n {descriptors} && exec \"$0\" \"$@\"");
         let mut shell = base_command("sh");
-        shell.args(["-c", &limited, env!("CARGO_BIN_EXE_mq")]).args(arguments);
+        shell.args(["-c", &limited, program().as_str()]).args(arguments);
         Self::ready(&mut shell)
     }
 
     /// Starts `mq` in its own network namespace. The shell script `host` configures the namespace and then executes `mq`.
     pub(crate) fn up_in_namespace(host: &str, arguments: &[&str]) -> Self {
         let mut unshare = base_command("unshare");
-        unshare.args(["--map-root-user", "--net", "sh", "-c", host, env!("CARGO_BIN_EXE_mq")]).args(arguments);
+        unshare.args(["--map-root-user", "--net", "sh", "-c", host, program().as_str()]).args(arguments);
         Self::ready(&mut unshare)
     }
 
@@ -187,8 +187,13 @@ pub(crate) fn run_mq_with_input(arguments: &[&str], line: &str) -> (bool, String
     (output.status.success(), text(output.stdout), text(output.stderr))
 }
 
+/// `MQ_BIN` names another program, such as that of a release, which writes that release's fixtures.
+fn program() -> String {
+    std::env::var("MQ_BIN").unwrap_or_else(|_| env!("CARGO_BIN_EXE_mq").to_owned())
+}
+
 fn command(arguments: &[&str]) -> Command {
-    let mut command = base_command(env!("CARGO_BIN_EXE_mq"));
+    let mut command = base_command(&program());
     command.args(arguments);
     command
 }
