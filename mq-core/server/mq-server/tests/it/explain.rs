@@ -10,12 +10,11 @@ use mq_client::{
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
-use mq_protocol::header::{AckMessage, PopMessage, PopMessageResponse};
-use mq_protocol::pop::{PopTopicKind, ReceiptHandle};
-use mq_protocol::record::decode_all;
+use mq_protocol::header::PopMessage;
 use mq_test_support::{FrameClient, eventually, eventually_blocking, matching};
 use serde_json::Value;
 
+use crate::popped::{PoppedMessage, popped_messages};
 use crate::process::{MqProcess, TIMEOUT, run_mq};
 use crate::security::Operator;
 
@@ -132,29 +131,7 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
 async fn pop(consumer: &mut FrameClient, group: &str, topic: &str) -> Option<Command> {
     let header = PopMessage::new(group.into(), topic.into(), 3_600_000);
     let popped = consumer.call(Command::request_with(request::POP_MESSAGE, &header)).await;
-    let stored = decode_all(&popped.body).ok()?.pop()?;
-    let PopMessageResponse { pop_time, invisible_time, revive_qid, .. } = popped.header().expect("a pop's response");
-    let handle = ReceiptHandle {
-        start_offset: stored.queue_offset,
-        pop_time,
-        invisible_time,
-        revive_qid,
-        mark: PopTopicKind::Normal,
-        broker_name: "broker-a".into(),
-        queue_id: stored.message.queue_id,
-        offset: Some(stored.queue_offset),
-        log_offset: None,
-        lite_topic: None,
-    };
-    let ack = AckMessage {
-        consumer_group: group.into(),
-        topic: topic.into(),
-        queue_id: handle.queue_id.0.cast_signed(),
-        extra_info: handle.to_string().into(),
-        offset: stored.queue_offset.0.cast_signed(),
-        bname: None,
-    };
-    Some(Command::request_with(request::ACK_MESSAGE, &ack))
+    popped_messages(&header, &popped).first().map(PoppedMessage::ack)
 }
 
 #[test]

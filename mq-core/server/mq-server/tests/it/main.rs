@@ -19,6 +19,7 @@ mod json_output;
 mod messages;
 mod metrics;
 mod nodes;
+mod popped;
 mod probes;
 mod process;
 mod security;
