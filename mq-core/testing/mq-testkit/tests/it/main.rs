@@ -8,6 +8,5 @@ mod doc_links;
 mod doc_programs;
 mod folders;
 mod nested_cargo;
-mod readme;
 mod request_codes;
 mod targets;
