@@ -11,3 +11,4 @@ mod outbox;
 mod program;
 mod several_hosts;
 mod up;
+mod upgrade;
