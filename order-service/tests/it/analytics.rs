@@ -175,7 +175,7 @@ impl OrderGenerator {
 /// A store's database, and the broker between its feed and its consumer.
 pub(crate) struct TestStore {
     pub(crate) database: EmptyDatabase,
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
 }
 
 impl TestStore {

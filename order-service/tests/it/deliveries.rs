@@ -37,16 +37,16 @@ use crate::support::{DatabaseEngine, EmptyDatabase, ManualClock, access, collect
 const ADMIN: &str = "admin";
 
 /// The simulated partners, with a database of their own.
-struct TestPartners {
-    url: String,
-    merchant: MerchantKey,
+pub(crate) struct TestPartners {
+    pub(crate) url: String,
+    pub(crate) merchant: MerchantKey,
     http: Client,
     _stop: DropGuard,
     _database: EmptyDatabase,
 }
 
 impl TestPartners {
-    async fn open(engine: DatabaseEngine, clock: Clock) -> TestPartners {
+    pub(crate) async fn open(engine: DatabaseEngine, clock: Clock) -> TestPartners {
         let empty = EmptyDatabase::new(engine).await;
         let secret = Secret::new("shared with partners");
         let merchant = MerchantKey { secret: secret.clone(), clock: clock.clone() };
@@ -68,7 +68,7 @@ impl TestPartners {
         request.send().await.unwrap().json().await.ok()
     }
 
-    async fn totals(&self) -> PartnerTotals {
+    pub(crate) async fn totals(&self) -> PartnerTotals {
         self.read("totals").await.unwrap()
     }
 }

@@ -25,4 +25,5 @@ mod stock;
 mod strings;
 mod stripe;
 mod support;
+mod upgrade;
 mod workflows;
