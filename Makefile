@@ -4,7 +4,8 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 MAKEFLAGS += --no-print-directory
 .NOTPARALLEL:
-.PHONY: help demo replay mq test lint test-smoke test-all test-slow test-browser test-libraries test-builds proof \
+.PHONY: help demo replay mq test lint test-crates test-smoke test-libraries \
+	test-all test-slow test-browser test-pythons test-releases test-builds proof \
 	demo-build pages servers docs bench bench-shop replay-apache soak audit dist clean
 
 # Extra arguments of a target, for example `make replay ARGS=--json`.
@@ -15,6 +16,10 @@ require := .ci/require
 clients := mq-core/testing/mq-compatibility/clients
 shop_web := seckill-demo/web
 console_web := mq-core/client/mq-console/web
+
+# $(call in_each_library,TARGETS) runs them side by side, because each library's first build waits for its downloads.
+library_programs := cc go1.24 javac mvn python3-venv
+in_each_library = printf '%s\n' go python spring | xargs -P 3 -I LANGUAGE $(MAKE) -C txn/clients/LANGUAGE $(1)
 
 nextest_tool := target/tools/cargo-nextest@0.9.132
 deny_tool := target/tools/cargo-deny@0.19.0
@@ -49,7 +54,7 @@ mq: ## Builds the optimised broker, target/release/mq
 	@$(MAKE) pages || echo "The pages were not built. The broker works without its console."
 	cargo build --release --config .config/optimisation.toml --package mq-server
 
-## Test (the gate, .ci/run, has the first three and `cargo test`)
+## Test (the gate, .ci/run, has the first five)
 
 # Tests take the programs from there, instead of asking cargo for each one.
 built := BUILT_PROGRAMS=$(CURDIR)/target/debug
@@ -61,10 +66,15 @@ test: ## Tests the broker, transactions, the SDK on SQLite, the shop and the rep
 	$(built) cargo test $(small_tests) -- $(ARGS)
 	$(built) cargo test $(small_tests) -- --ignored --test-threads 1 needs_redis::
 
-lint: node_modules/.package-lock.json ## Checks the format, the pages, clippy and the API docs
-	@$(require) cargo cc
+shell_scripts := txn/clients/conformance/releases/build-programs \
+	$(addprefix docker/,build-images build-packages chart-test/render list-dependencies test-packages deb/postinst deb/prerm deb/postrm)
+
+lint: node_modules/.package-lock.json ## Runs the linter and the type checker of each language, and checks the API docs
+	@$(require) cargo shellcheck $(library_programs)
 	cargo fmt --all --check
 	npm run --silent lint
+	$(call in_each_library,lint)
+	shellcheck $(shell_scripts)
 	cargo clippy --workspace --all-targets --features txn-sdk/slow-tests -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --no-deps --package txn-sdk --package mq-client \
 		--features txn-sdk/mysql,txn-sdk/postgres,txn-sdk/prometheus,txn-sdk/sea-orm
@@ -79,6 +89,11 @@ databases := initdb mariadb-install-db my_print_defaults
 system_servers := $(demo_programs) $(databases) ip nsenter
 browser_programs := chromium chinese-font sqlite3
 
+test-crates: pages $(nextest_tool)/installed ## Runs the tests of `cargo test` that `make test` lacks
+	@$(require) cargo cc
+	$(nextest) --profile crates $(ARGS)
+	cargo test --doc
+
 test-smoke: pages $(nextest_tool)/installed ## Runs the ignored tests in modules named `smoke`, and two browser tests; needs root
 	@$(require) $(system_servers) $(browser_programs)
 	$(MAKE) -C $(clients) java
@@ -86,8 +101,13 @@ test-smoke: pages $(nextest_tool)/installed ## Runs the ignored tests in modules
 	$(playwright) $(shop_web) -- purchase --grep 'order-service dies'
 	$(playwright) $(console_web) -- checkback.spec --grep 'the overview leads'
 
-test-all: ## Runs the next four targets, which take hours; they need root, Debian, Go 1.24 and micromamba
-	$(MAKE) --keep-going test-browser test-libraries test-builds test-slow
+test-libraries: pages $(nextest_tool)/installed ## Runs the tests of the libraries for Go, Python and Spring, and their contract on SQLite and PostgreSQL
+	@$(require) cargo initdb $(library_programs)
+	$(call in_each_library,test example driver)
+	$(nextest) --profile contract --run-ignored all $(ARGS)
+
+test-all: ## Runs the next five targets, which take hours; they need root, Debian, micromamba and the whole git history
+	$(MAKE) --keep-going test-browser test-pythons test-releases test-builds test-slow
 
 PROFILE := default
 # Each run has a new seed, which the tests read from the environment. TEST_SEED=NUMBER repeats one.
@@ -110,16 +130,17 @@ test-browser: pages ## Drives Chromium through the shop and the console; PICTURE
 	$(playwright) $(shop_web) -- --pass-with-no-tests $(ARGS)
 	$(playwright) $(console_web) -- --pass-with-no-tests $(ARGS)
 
-test-libraries: pages servers $(nextest_tool)/installed ## Tests the libraries for Go, Spring and Python, and the oldest and newest Python
-	for language in go python spring; do $(MAKE) -C txn/clients/$$language test; done
+test-pythons: pages servers $(nextest_tool)/installed ## Tests the library for Python on the oldest and the newest Python
 	$(MAKE) -C txn/clients/python example driver releases
 	for release in oldest newest; do \
 		DRIVER_PYTHON=$(CURDIR)/target/contract-python/release-$$release/bin/python \
 			$(slow_tests) --profile languages python django alembic; \
 	done
 
-test-builds: servers ## Checks the doctests, other sets of features, the alerts, the workflows, the chart and the packages
-	cargo test --doc
+test-releases: pages servers $(nextest_tool)/installed ## Tests each way to install, and each release's programs and libraries; ARGS=TARGET chooses one
+	$(MAKE) -C txn/clients/conformance/releases NEXTEST='$(slow_tests)' $(ARGS)
+
+test-builds: servers ## Checks other sets of features, the alerts, the workflows, the chart and the packages
 	cargo clippy --workspace --features $(all_databases) --lib --bins -- -D warnings
 	cargo clippy $(small_tests) -- -D warnings
 	cargo clippy --package mq-embedded --all-targets -- -D warnings
@@ -129,8 +150,6 @@ test-builds: servers ## Checks the doctests, other sets of features, the alerts,
 	promtool check rules docker/monitoring/alerts.yaml
 	promtool test rules docker/monitoring/alerts_test.yaml
 	target/servers/bin/actionlint -shellcheck target/servers/bin/shellcheck .github/workflows/*.yaml
-	target/servers/bin/shellcheck $(addprefix docker/,build-images build-packages chart-test/render list-dependencies test-packages \
-		deb/postinst deb/prerm deb/postrm)
 	$(MAKE) -C docker test-chart test-packages
 
 # Only the simulations of replica groups repay an optimised build.

@@ -23,6 +23,10 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: txn/clients/go/go.mod
+          cache: false
       - run: .ci/run
 
   # What a new user runs, without root.

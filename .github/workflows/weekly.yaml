@@ -25,6 +25,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # `make test-releases` takes each release from the history.
+          fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - uses: actions/setup-node@v4
         with:

@@ -16,9 +16,10 @@ import time
 from datetime import timedelta
 from uuid import UUID
 
-from checkback import Inbox, Message, Publisher
 from release import Release, eventually, stop
 from sqlalchemy import create_engine, inspect, text
+
+from checkback import Inbox, Message, Publisher
 
 TOPIC = "ORDER_PAID"
 DRIVERS = {"postgres": "postgresql+psycopg", "mysql": "mysql+pymysql", "sqlite": "sqlite"}

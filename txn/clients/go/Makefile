@@ -1,4 +1,4 @@
-# `example` and `driver` build the example and the crash table's driver. `test` runs the lints and the unit tests.
+# `example` and `driver` build the example and the conformance suite's driver. `lint` checks both, too. `test` runs the unit tests.
 # `dist` packs the module into target/libraries/go. `generate` updates internal/wire and statements.
 
 root := ../../..
@@ -9,7 +9,10 @@ protos := $(abspath $(root)/mq-core/common/mq-grpc-api/proto)
 sources := $(shell find . -name '*.go' -o -name 'go.*' -o -name '*.sql')
 release := checkback-go-$(shell sed -n 's/^const version = "\(.*\)"/\1/p' transport.go)
 
-.PHONY: example driver test dist generate
+# Optimising SQLite for the tests would take minutes.
+export CGO_CFLAGS := -O0
+
+.PHONY: example driver lint test dist generate
 
 example: $(output)/example
 driver: $(output)/driver
@@ -19,10 +22,10 @@ $(output)/example: $(sources)
 	go build -buildvcs=false -o $@ ./example
 
 $(output)/driver: $(sources) $(wildcard $(driver)/*)
-	@$(require) go1.24
+	@$(require) go1.24 cc
 	cd $(driver) && go build -buildvcs=false -o $(abspath $@) .
 
-test:
+lint:
 	@$(require) go1.24
 	mkdir -p $(output)/wire
 	cd internal/generate && go run -buildvcs=false . $(protos) $(abspath $(output)/wire)
@@ -31,6 +34,9 @@ test:
 	! "$$(go env GOROOT)/bin/gofmt" -l . $(driver) | grep .
 	cd $(driver) && go vet -buildvcs=false .
 	go vet -buildvcs=false ./...
+
+test:
+	@$(require) go1.24 cc
 	go test -buildvcs=false ./...
 
 dist:

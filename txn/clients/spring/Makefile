@@ -1,4 +1,5 @@
-# `example` and `driver` build the example and the crash table's driver. `test` runs the starter's unit tests.
+# `example` and `driver` build the example and the conformance suite's driver. `test` runs the starter's unit tests.
+# `lint` compiles the starter, its tests and its adapter. javac is their linter and type checker, and fails for a warning.
 # `dist` puts the jars, sources and poms of the starter and its adapter into target/libraries/spring.
 
 SHELL := bash
@@ -14,7 +15,7 @@ maven := mvn --quiet --batch-mode
 starter := checkback-spring-boot-starter-0.1.0
 adapter := checkback-spring-shardingsphere-0.1.0
 
-.PHONY: example driver test dist
+.PHONY: example driver lint test dist
 
 example: $(output)/example
 driver: $(output)/driver
@@ -39,6 +40,10 @@ $(copy)/pom.xml: $(shell find -L $(root)/txn/clients/spring -name target -prune 
 	rm -rf $(@D)
 	mkdir -p $(@D)
 	tar --exclude target --dereference --create . | tar --directory $(@D) --extract --touch
+
+lint: $(copy)/pom.xml
+	@$(require) javac mvn
+	$(maven) --file $(copy)/reactor.xml test-compile
 
 test: $(copy)/pom.xml
 	@$(require) javac mvn
