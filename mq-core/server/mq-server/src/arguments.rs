@@ -220,7 +220,7 @@ mod tests {
         assert!(tutorial.iter().any(|call| call.starts_with("mq explain ")), "{tutorial:?}");
         for (wrong, expected) in [
             ("mq admin topic list --frobnicate", "no flag --frobnicate"),
-            ("mq admin offset reset group --to 7", "TOPIC"),
+            ("mq admin offset reset group --to 7d", "TOPIC"),
         ] {
             assert!(command_error(wrong).is_some_and(|command_error| command_error.contains(expected)), "{wrong}");
         }

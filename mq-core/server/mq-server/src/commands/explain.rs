@@ -9,7 +9,7 @@ use mq_protocol::ids::UnixMillis;
 use tokio::time::{Instant, sleep};
 
 use crate::options::connection::CommonOptions;
-use crate::options::time::parse_duration;
+use crate::options::time::parse_time;
 use crate::output::{self, OutputTable, timeline, timestamp};
 
 /// How often `--wait` polls.
@@ -24,9 +24,9 @@ pub(crate) struct ExplainOptions {
     /// Only messages of this topic [default: all topics but the system's].
     #[arg(long)]
     topic: Option<String>,
-    /// Only messages of this recent time, such as 12h or 30d [default: all, including the archive].
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    since: Option<Duration>,
+    /// Only messages since this time, such as 12h (ago) or "2026-11-21 12:00:00" [default: all, including the archive].
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<UnixMillis>,
     /// Wait up to SECONDS until no step waits or is missing, then print the result. A timer that is due later does not count.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=86_400))]
     wait: u64,
@@ -54,8 +54,7 @@ pub(crate) async fn run(options: &ExplainOptions) -> Result<OutputTable> {
     let MessageKeyArgument { positional, key } = &options.key;
     let key = positional.as_ref().or(key.as_ref()).context("a key is required")?;
     let deadline = Instant::now() + Duration::from_secs(options.wait);
-    let age_ms = options.since.and_then(|age| i64::try_from(age.as_millis()).ok()).unwrap_or(i64::MAX);
-    let since = UnixMillis(timestamp::now().0.saturating_sub(age_ms).max(0));
+    let since = options.since.unwrap_or(UnixMillis(0));
     let explanation = loop {
         let result = admin.explain_since(key, options.topic.as_deref(), since).await;
         let explanation = result.map_err(|error| options.common.with_hint(error.into()))?;

@@ -61,7 +61,7 @@ enum StoreSubcommand {
     Restore {
         #[command(flatten)]
         store: BrokerConfigOptions,
-        /// Leave out what was stored after this time: `30m` (ago), milliseconds, or `2026-11-21T12:00:00+08:00`.
+        /// Leave out what was stored after this time: `30m` (ago), or a time such as "2026-11-21 12:00:00".
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         until: Option<UnixMillis>,
         /// The branch to restore, instead of the newest one. Each restore and each fork begins a branch.

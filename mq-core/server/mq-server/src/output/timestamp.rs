@@ -21,7 +21,12 @@ pub(crate) fn format_consume_from(attribute: &str) -> Value {
 
 /// Formats a time as in RFC 3339, with the local offset from UTC. A time of 0 means never and becomes null.
 pub(crate) fn format(time: UnixMillis) -> Value {
-    if time.0 > 0 { format_local(time, "%Y-%m-%dT%H:%M:%S%.3f%:z").into() } else { Value::Null }
+    if time.0 > 0 { format_in(time, &TimeZone::system()).into() } else { Value::Null }
+}
+
+/// Formats a time as in RFC 3339, with the offset of `zone`.
+pub(crate) fn format_in(time: UnixMillis, zone: &TimeZone) -> Option<String> {
+    format_zoned(time, zone.clone(), "%Y-%m-%dT%H:%M:%S%.3f%:z")
 }
 
 /// Like [`format`], but for people: a blank separates the date from the time of day.
@@ -74,8 +79,12 @@ pub(crate) fn time_of_day(time: UnixMillis) -> String {
 }
 
 fn format_local(time: UnixMillis, pattern: &str) -> Option<String> {
+    format_zoned(time, TimeZone::system(), pattern)
+}
+
+fn format_zoned(time: UnixMillis, zone: TimeZone, pattern: &str) -> Option<String> {
     let stamp = Timestamp::from_millisecond(time.0).ok()?;
-    Some(stamp.to_zoned(TimeZone::system()).strftime(pattern).to_string())
+    Some(stamp.to_zoned(zone).strftime(pattern).to_string())
 }
 
 #[cfg(test)]

@@ -342,7 +342,7 @@ fn rate_and_pause(cli: &AdminCli) {
     for (words, remedy) in [
         ("group rate limited 0", "mq admin group pause limited"),
         ("group rate limited -5", "mq admin group rate limited --unlimited"),
-        ("group pause limited --until 1000", "mq admin group resume limited"),
+        ("group pause limited --until 1700000000000", "mq admin group resume limited"),
         ("group rate nobody 5", "mq admin group list"),
         ("group pause nobody", "mq admin group list"),
     ] {

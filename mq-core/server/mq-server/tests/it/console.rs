@@ -159,13 +159,14 @@ fn fill(console: &ConsoleClient, namesrv: &str) -> Vec<String> {
         producer.send_half(Message::new("-a|b", "half").check_after(Duration::from_secs(3600))).await.unwrap();
     });
     let [id, offset_id] = ["id", "offsetId"].map(|name| sent[name].as_str().unwrap());
+    let [since, until] = [-3_600_000, 3_600_000].map(|from_now_ms| mq_client::now().0 + from_now_ms);
     let paths = format!(
         "overview?threshold=0 brokers/broker-a topics topics?kind=retry topics/-a%7Cb groups groups?sort=name&system=true groups/-g \
-         groups/-g/reset?topic=-a%7Cb&to=0 messages?topic=-a%7Cb messages?topic=-a%7Cb&since=0&until=9999999999999 \
+         groups/-g/reset?topic=-a%7Cb&to={since} messages?topic=-a%7Cb messages?topic=-a%7Cb&since={since}&until={until} \
          messages?topic=-a%7Cb&broker=broker-a&queue=0&offset=0 messages?topic=-a%7Cb&key=it%27s%3B%24x \
          messages?topic=-a%7Cb&id={id} messages/{offset_id} dead-letters dead-letters/-g traces?key=it%27s%3B%24x \
          explain?key=it%27s%3B%24x transactions?group=shop&topic=-a%7Cb&from=0 transactions?state=parked transactions/broker-a/0 \
-         topics/-a%7Cb/search?tags=a%7C%7Cb&property=-p%3D1&body=it%27s&since=0 audit timers producers producers?search=shop"
+         topics/-a%7Cb/search?tags=a%7C%7Cb&property=-p%3D1&body=it%27s&since={since} audit timers producers producers?search=shop"
     );
     paths.split_whitespace().map(|path| format!("/api/{path}")).collect()
 }

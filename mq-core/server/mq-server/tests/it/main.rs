@@ -28,6 +28,7 @@ mod slow_peers;
 mod startup_errors;
 mod store;
 mod tier;
+mod times;
 mod transactions;
 mod unfinished_frames;
 mod up;

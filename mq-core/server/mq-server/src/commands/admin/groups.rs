@@ -37,7 +37,7 @@ pub(super) enum GroupSubcommand {
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
         orderly: Option<bool>,
         /// Where the group begins in queues that it has not read yet: start, end (messages from now on), 30m (ago),
-        /// milliseconds, or 2026-11-21T12:00:00+08:00. It stays once set [default: each consumer decides].
+        /// or a time such as "2026-11-21 12:00:00". It stays once set [default: each consumer decides].
         #[arg(long)]
         from: Option<TimeSpec>,
         /// Sets an attribute, such as `lite.bind.topic=TOPIC`. Without a value, it removes the attribute.
@@ -71,7 +71,7 @@ pub(super) enum GroupSubcommand {
     /// Stops all deliveries to the group. Its consumers wait, and use up no retries.
     Pause {
         group: String,
-        /// When the pause ends: 30m (from now), milliseconds since 1970, or 2026-11-21T12:00:00+08:00 [default: when it is resumed].
+        /// When the pause ends: 30m (from now), or a time such as "2026-11-21 12:00:00" [default: when it is resumed].
         #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
         until: Option<UnixMillis>,
     },

@@ -20,7 +20,8 @@ pub(super) enum OffsetSubcommand {
     Reset {
         group: String,
         topic: String,
-        /// start, end, 30m (ago), milliseconds, or 2026-11-21T12:00:00+08:00.
+        /// start, end, 30m (ago), a local time such as "2026-11-21 12:00:00" or 20261121120000, 2026-11-21T12:00:00+08:00, or
+        /// seconds or milliseconds since 1970.
         #[arg(long)]
         to: TimeSpec,
         #[arg(long)]

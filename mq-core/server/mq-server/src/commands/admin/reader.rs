@@ -30,7 +30,7 @@ pub(super) struct ReadMessagesOptions {
     /// Begin at this offset of the queue.
     #[arg(long, requires = "queue", conflicts_with = "from")]
     offset: Option<u64>,
-    /// Begin with messages that were stored at this time: start, end, 30m (ago), milliseconds, or 2026-11-21T12:00:00+08:00
+    /// Begin with messages that were stored at this time: start, end, 30m (ago), or a time such as "2026-11-21 12:00:00"
     /// [default: start; with --watch: now].
     #[arg(long)]
     pub(super) from: Option<TimeSpec>,

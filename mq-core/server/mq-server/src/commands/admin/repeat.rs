@@ -27,7 +27,7 @@ pub(super) struct RepeatMessagesOptions {
     /// Only this topic [default: all that the group consumes].
     #[arg(long)]
     topic: Option<String>,
-    /// Repeat messages of the topic that were stored since then: start, 30m (ago), milliseconds, or 2026-11-21T12:00:00+08:00.
+    /// Repeat messages of the topic that were stored since then: start, 30m (ago), or a time such as "2026-11-21 12:00:00".
     #[arg(long, requires = "topic", conflicts_with = "key")]
     from: Option<TimeSpec>,
     /// Stop at messages that were stored after this time.

@@ -134,7 +134,8 @@ fn print(message: &ReceivedMessage, number: u32, output: OutputFormat) -> io::Re
                 |name: &str, value: Option<&str>| value.map(|value| format!(", {name} {value}")).unwrap_or_default();
             writeln!(
                 out,
-                "[{number}] {} {}, queue {}, offset {}{}{}, id {}\n{}\n",
+                "[{number}] {} {} {}, queue {}, offset {}{}{}, id {}\n{}\n",
+                timestamp::date(message.store_timestamp),
                 timestamp::time_of_day(message.store_timestamp),
                 message.topic,
                 message.queue.queue_id,
