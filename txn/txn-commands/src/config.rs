@@ -68,13 +68,13 @@ pub fn start_relay(options: RelayOptions, databases: Vec<ConfiguredDatabase>) ->
     Ok(TxnRelay::start_all(options, databases)?)
 }
 
-#[derive(Deserialize)]
+#[derive(PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ConfigFile {
     database: Vec<DatabaseSection>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct DatabaseSection {
     name: Option<String>,
@@ -103,7 +103,7 @@ impl DatabaseSection {
 ///
 /// Fails if the file cannot be read, has an unknown key or a repeated name, or has a URL that [`ConfiguredDatabase::new`] rejects.
 pub fn read_config(path: &Path, create_tables: bool) -> Result<Vec<ConfiguredDatabase>> {
-    let text = std::fs::read_to_string(path)?;
+    let text = mq_files::read_commented_text(path, |text| toml::from_str::<ConfigFile>(text).ok())?;
     let file: ConfigFile = toml::from_str(&text).map_err(|error| describe(&error, &text))?;
     let mut databases: Vec<ConfiguredDatabase> = Vec::new();
     for (index, section) in file.database.into_iter().enumerate() {

@@ -1,7 +1,6 @@
 //! Who a client is and whom it trusts: its credentials and its TLS options, given in code or by the environment.
 
 use std::net::IpAddr;
-#[cfg(feature = "tls")]
 use std::path::Path;
 
 use mq_auth::Credentials;
@@ -188,8 +187,8 @@ fn read_secret(variable: &impl Fn(&str) -> Option<String>) -> Result<String, Sec
         (None, Some(path)) => {
             // No error quotes the path, because it may be a secret in the wrong variable.
             let unreadable = |error: std::io::Error| invalid(SECRET_KEY_FILE, format!("cannot read the file: {error}"));
-            let text = std::fs::read_to_string(path).map_err(unreadable)?;
-            match text.trim_end_matches(['\r', '\n']) {
+            let text = mq_files::read_text(Path::new(&path)).map_err(unreadable)?;
+            match text.trim_end_matches('\n') {
                 "" => Err(invalid(SECRET_KEY_FILE, "the file is empty")),
                 secret => Ok(secret.to_owned()),
             }

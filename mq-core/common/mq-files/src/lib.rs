@@ -1,7 +1,8 @@
 //! Replaces a small file atomically: after a power cut either the old or the new one is there. The message store uses
-//! its own backend instead.
+//! its own backend instead. The crate also reads the text files that people write.
 
 mod table;
+mod text;
 
 use std::fs;
 use std::io::{self, Write};
@@ -9,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 pub use table::{LoadedTable, backup_of, read_table, replace_table};
+pub use text::{read_commented_text, read_text, read_text_from};
 
 /// Writes a temporary neighbour, syncs it, renames it over `path` and syncs the directory.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {

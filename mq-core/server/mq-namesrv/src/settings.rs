@@ -3,7 +3,6 @@
 //! Changed settings are saved in `namesrv.properties` beside the file of the key-value configuration, if there is one.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -107,7 +106,7 @@ impl Settings {
             fixed.insert("configStorePath", path.display().to_string());
             let on_file =
                 |error: String| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()));
-            match fs::read_to_string(path) {
+            match mq_files::read_commented_text(path, |_| ()) {
                 Ok(text) => {
                     for (key, value) in java_properties::parse(&text) {
                         flags.set(&key, &value).map_err(|error| on_file(error.to_string()))?;

@@ -33,8 +33,10 @@ impl PemFile {
     }
 
     fn read(path: &Path, expected: &'static str) -> Result<Self, TlsError> {
-        let bytes = std::fs::read(path).map_err(|cause| TlsError::Read { path: path.into(), expected, cause })?;
-        Ok(Self { path: path.into(), text: String::from_utf8_lossy(&bytes).into_owned() })
+        // Any text may stand between the blocks, and Base64 rejects undecodable bytes inside them.
+        let text = mq_files::read_commented_text(path, |_| ());
+        let text = text.map_err(|cause| TlsError::Read { path: path.into(), expected, cause })?;
+        Ok(Self { path: path.into(), text })
     }
 
     /// Returns at least one certificate.

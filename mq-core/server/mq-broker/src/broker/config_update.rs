@@ -5,7 +5,6 @@
 //! and environment variables, which pin their keys.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -187,7 +186,7 @@ impl SettingOverridesFile {
     }
 
     pub(super) fn load(&self) -> io::Result<BTreeMap<String, String>> {
-        match fs::read_to_string(&self.path) {
+        match mq_files::read_commented_text(&self.path, |_| ()) {
             Ok(text) => Ok(java_properties::parse(&text).into_iter().collect()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
             Err(error) => Err(error),

@@ -5,8 +5,8 @@
 //! because a slave replaces it with its master's, and an operator must not delete it to rename a broker.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use mq_replica::group::StoreIdentity;
 use mq_store::FileBackend;
@@ -38,7 +38,8 @@ impl BrokerConfig {
     /// Fills in each unset name from the store, or else from the defaults. Fails if the store remembers another name.
     pub fn resolve_names(&mut self) -> Result<(), StoredNameError> {
         let path = self.identity_path().display().to_string();
-        let mut names: BTreeMap<String, String> = match fs::read_to_string(self.identity_path()) {
+        let read = mq_files::read_commented_text(&self.identity_path(), java_properties::parse);
+        let mut names: BTreeMap<String, String> = match read {
             Ok(text) => java_properties::parse(&text).into_iter().collect(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(StoredNameError::Read { path, error }),

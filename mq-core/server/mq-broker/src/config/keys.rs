@@ -90,7 +90,10 @@ pub(super) fn explain(key: &str) -> ConfigWarning {
 fn nearest_key(key: &str) -> Option<&'static str> {
     let known = table::settings().map(|setting| setting.key).chain(apache_keys());
     let lowercase = key.replace('_', "").to_lowercase();
-    let nearest = known.map(|name| (strsim::levenshtein(&lowercase, &name.to_lowercase()), name)).min();
+    let length = lowercase.chars().count();
+    // The distance is at least the difference of the lengths, and takes long to compute for a long text.
+    let similar = known.filter(|name| name.len().abs_diff(length) <= MAX_TYPO_DISTANCE);
+    let nearest = similar.map(|name| (strsim::levenshtein(&lowercase, &name.to_lowercase()), name)).min();
     nearest.filter(|(distance, _)| *distance <= MAX_TYPO_DISTANCE).map(|(_, name)| name)
 }
 

@@ -65,7 +65,7 @@ impl TierConfig {
         let unusable = |reason: String| {
             TierError::Config(format!("tieredStoreEncryptionKeyFile={} cannot be used: {reason}", path.display()))
         };
-        let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+        let text = mq_files::read_text(path).map_err(|error| unusable(error.to_string()))?;
         EncryptionKeys::parse(&text).map_err(|error| unusable(error.to_string()))
     }
 }

@@ -166,7 +166,7 @@ impl SavedCredentials {
 
     pub(crate) fn load() -> Result<Self> {
         let Some(path) = Self::path() else { return Ok(Self::default()) };
-        let json = match fs::read(&path) {
+        let json = match mq_files::read_text(&path) {
             // A container or a service often inherits a home directory that it cannot enter.
             Err(error)
                 if matches!(
@@ -179,7 +179,7 @@ impl SavedCredentials {
             read => read.with_context(|| format!("cannot read {}", path.display()))?,
         };
         // The parser's own error could quote a secret.
-        serde_json::from_slice(&json)
+        serde_json::from_str(&json)
             .map_err(|error| anyhow!("{} is damaged at line {}; correct or delete it", path.display(), error.line()))
     }
 

@@ -2,13 +2,12 @@
 //! environment, command line.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
-use mq_broker::config::{is_secret, key_of_variable};
+use mq_broker::config::{is_secret, java_properties, key_of_variable};
 use mq_broker::{BrokerConfig, ConfigWarning, Host};
 use mq_client::local_ip_for;
 use mq_store::{FileBackend, OpenError, check_compatibility};
@@ -51,7 +50,7 @@ pub(crate) fn load_with_name_servers(
 ) -> Result<BrokerConfig> {
     let mut config = BrokerConfig::unnamed();
     if let Some(path) = &options.config {
-        let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = read_file(path)?;
         let warnings = config.apply(&text).with_context(|| format!("{}", path.display()))?;
         for warning in warnings {
             tracing::warn!(file = %path.display(), "{warning}");
@@ -79,6 +78,12 @@ pub(crate) fn load_with_name_servers(
     }
     config.grpc_port = options.grpc_port.or(config.grpc_port);
     Ok(config)
+}
+
+/// Returns the text of a `broker.conf`.
+pub(crate) fn read_file(path: &Path) -> Result<String> {
+    let text = mq_files::read_commented_text(path, java_properties::parse);
+    text.with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Returns the settings of `MQ_CONF_` variables and of `--set`.
@@ -148,7 +153,7 @@ mod tests {
     fn with_conf(text: &str, port: Option<u16>) -> Result<BrokerConfig> {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("broker.conf");
-        fs::write(&path, text).expect("written");
+        std::fs::write(&path, text).expect("written");
         let store = Some(directory.path().join("store"));
         load(&BrokerConfigOptions { config: Some(path), store, port, ..BrokerConfigOptions::default() })
     }
@@ -176,8 +181,7 @@ mod tests {
 
     fn merged(variables: &[(&str, &str)], assignment: &str) -> String {
         let variables = variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-        merge(&variables, &[assignment.to_owned()])
-            .map_or_else(|error| error.to_string(), mq_broker::config::java_properties::print)
+        merge(&variables, &[assignment.to_owned()]).map_or_else(|error| error.to_string(), java_properties::print)
     }
 
     #[test]

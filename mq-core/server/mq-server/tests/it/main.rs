@@ -27,6 +27,7 @@ mod separate_processes;
 mod slow_peers;
 mod startup_errors;
 mod store;
+mod text_files;
 mod tier;
 mod times;
 mod transactions;

@@ -78,7 +78,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("txn-sdk", &["mq-protocol", "mq-auth", "mq-process", "mq-client"]),
-    ("txn-commands", &["mq-protocol", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
+    ("txn-commands", &["mq-protocol", "mq-files", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("conformance", &[]),
     ("shop-platform", &["mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
     ("shop-simulators", &["mq-net", "shop-platform"]),

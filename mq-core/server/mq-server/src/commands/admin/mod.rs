@@ -29,7 +29,6 @@ mod timers;
 mod topics;
 mod transactions;
 
-use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
@@ -203,6 +202,6 @@ fn typed_value(text: String) -> Value {
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
-    let text = fs::read(path).with_context(|| format!("{} cannot be read", path.display()))?;
-    body::from_json("list", &text).with_context(|| path.display().to_string())
+    let text = mq_files::read_text(path).with_context(|| format!("{} cannot be read", path.display()))?;
+    body::from_json("list", text.as_bytes()).with_context(|| path.display().to_string())
 }

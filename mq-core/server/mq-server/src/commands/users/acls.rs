@@ -1,6 +1,5 @@
 //! `mq acl`: what each user may do.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -222,7 +221,8 @@ async fn explain(target: &UserTarget, query: &ExplainAccess) -> Result<OutputTab
 }
 
 async fn import(target: &UserTarget, file: &Path) -> Result<OutputTable> {
-    let yaml = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let yaml = mq_files::read_commented_text(file, |text| import_plain_acl(text).ok().map(|parsed| parsed.users))
+        .with_context(|| format!("cannot read {}", file.display()))?;
     let parsed = import_plain_acl(&yaml).with_context(|| format!("cannot import {}", file.display()))?;
     for warning in &parsed.warnings {
         note(format_args!("warning: {warning}"));

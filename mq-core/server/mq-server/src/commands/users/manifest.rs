@@ -91,7 +91,7 @@ pub(super) async fn apply(target: &UserTarget, file: &Path, keep: Duration) -> R
 
 /// Returns the declared users with their secrets. Building a table checks them as a broker would, and normalizes their entries.
 fn read(file: &Path) -> Result<(UserTable, BTreeMap<String, Secret>)> {
-    let manifest: Manifest = serde_json::from_slice(&std::fs::read(file)?)?;
+    let manifest: Manifest = serde_json::from_str(&mq_files::read_text(file)?)?;
     let directory = file.parent().unwrap_or(file);
     let mut table = UserTable::default();
     let mut secrets = BTreeMap::new();

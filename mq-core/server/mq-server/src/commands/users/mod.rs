@@ -4,8 +4,7 @@ mod acls;
 mod manifest;
 mod target;
 
-use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -263,18 +262,13 @@ impl SecretSource {
 
 /// Errors name the file by `description` and not by its path, because a user may have given the secret itself.
 fn read_secret(path: &Path, description: &str) -> Result<Secret> {
-    let text = read_limited(path).with_context(|| format!("cannot read {description}"))?;
-    let secret = text.trim_end_matches(['\r', '\n']);
+    let text =
+        if path == Path::new("-") { mq_files::read_text_from(std::io::stdin()) } else { mq_files::read_text(path) };
+    let text = text.with_context(|| format!("cannot read {description}"))?;
+    let secret = text.trim_end_matches('\n');
     ensure!(
         !secret.trim().is_empty() && !secret.contains('\n') && text.len() <= MAX_SECRET_BYTES,
         "{description} must have one line of at most {MAX_SECRET_BYTES} bytes"
     );
     Ok(secret.into())
-}
-
-/// Reads one byte more than a secret may have.
-fn read_limited(path: &Path) -> std::io::Result<String> {
-    let source: Box<dyn Read> =
-        if path == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(File::open(path)?) };
-    std::io::read_to_string(source.take(MAX_SECRET_BYTES as u64 + 1))
 }

@@ -16,6 +16,7 @@ use mq_net::{PortPicker, probe_port};
 use super::child::ChildServerSpec;
 use crate::options::environment::SETTING_PREFIX;
 use crate::options::servers::UpOptions;
+use crate::options::settings;
 use crate::serving::listen::dialable;
 use crate::store_directory::endpoint::NodeFiles;
 use crate::store_directory::nodes::{BROKER_NAMES, NodePorts, PORTS_FILE, node_directory, read_ports, store};
@@ -151,7 +152,7 @@ impl NodeLayout {
         user_config: Option<&Path>,
         pinned: &BTreeMap<String, String>,
     ) -> Result<Vec<String>> {
-        let user_config = user_config.map(fs::read_to_string).transpose()?.unwrap_or_default();
+        let user_config = user_config.map(settings::read_file).transpose()?.unwrap_or_default();
         let user_config = format!("{user_config}\n\n{}", java_properties::print(pinned));
         let mut named = BrokerConfig { broker_name: BROKER_NAMES[0].into(), ..BrokerConfig::default() };
         named.apply(&user_config)?;
