@@ -26,6 +26,7 @@ macro_rules! fields {
     (@) => { Default::default() };
 }
 
+mod ambiguity;
 pub(crate) mod delay_levels;
 mod host;
 mod hours;
@@ -49,6 +50,7 @@ use std::time::Duration;
 
 use mq_store::IndexOptions;
 
+pub use ambiguity::{AmbiguousPathError, check_data_path};
 use delay_levels::DelayLevels;
 pub use host::{Host, HostError};
 pub(crate) use hours::DeleteHours;
@@ -187,6 +189,11 @@ pub enum ConfigError {
     /// It does not quote the value, which has a password.
     #[error("{key}: {expected} is expected")]
     Secret { key: &'static str, expected: Cow<'static, str> },
+    /// It does not quote the value, which may have a password.
+    #[error("{key}: {cause}")]
+    Ambiguous { key: &'static str, cause: &'static str },
+    #[error("{key}={value}: {cause}")]
+    AmbiguousPath { key: &'static str, value: String, cause: AmbiguousPathError },
     #[error("{key}={value} is not supported: {reason}")]
     Unsupported { key: &'static str, value: String, reason: &'static str },
     #[error(
@@ -281,7 +288,10 @@ impl BrokerConfig {
         pairs.sort_by_key(|(key, _)| !table::APPLIED_FIRST.contains(&key.as_str()));
         for (key, value) in pairs {
             match table::find(&key) {
-                Some(setting) => setting.set(self, &value)?,
+                Some(setting) => {
+                    ambiguity::check_value(setting.key, &value)?;
+                    setting.set(self, &value)?;
+                }
                 None => warnings.push(keys::explain(&key)),
             }
         }

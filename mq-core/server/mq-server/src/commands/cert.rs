@@ -9,6 +9,7 @@ use mq_broker::Host;
 use mq_net::{CertificateAuthority, CertificateInfo, DEFAULT_NODE_NAME};
 use serde_json::json;
 
+use crate::options::settings::data_path_parser;
 use crate::options::time::parse_duration;
 use crate::output::OutputTable;
 use crate::output::timestamp::utc_date;
@@ -19,7 +20,7 @@ const KEY_SUFFIX: &str = "-key";
 #[derive(Debug, Args)]
 pub(crate) struct CertCommand {
     /// The directory of the CA and the certificates.
-    #[arg(long, value_name = "DIR", default_value = "certs", global = true)]
+    #[arg(long, value_name = "DIR", default_value = "certs", global = true, value_parser = data_path_parser())]
     dir: PathBuf,
     #[command(subcommand)]
     command: CertSubcommand,

@@ -9,7 +9,7 @@ use mq_broker::Host;
 use mq_namesrv::ControllerConfig;
 
 use super::security::ServerSecurityFlags;
-use super::settings::BrokerConfigOptions;
+use super::settings::{BrokerConfigOptions, data_path_parser};
 use crate::store_directory::nodes::MAX_BROKERS;
 
 /// RocketMQ's default ports.
@@ -26,10 +26,10 @@ pub(crate) struct NamesrvOptions {
     #[arg(long, default_value = "127.0.0.1")]
     pub(crate) bind: Host,
     /// The file that keeps the key-value configuration [default: in the directory of --controller, or else in memory only].
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = data_path_parser())]
     pub(crate) kv_config: Option<PathBuf>,
     /// Also run a node of the controller, which elects the masters of replica groups. It keeps its file in this directory.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = data_path_parser())]
     pub(crate) controller: Option<PathBuf>,
     /// All name servers of the controller, this one included, `host:port` each, separated by `;` [default: this one alone].
     #[arg(long, value_name = "ADDRESSES", requires = "controller")]

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
-use mq_broker::config::{is_secret, java_properties, key_of_variable};
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use mq_broker::config::{check_data_path, is_secret, java_properties, key_of_variable};
 use mq_broker::{BrokerConfig, ConfigWarning, Host};
 use mq_client::local_ip_for;
 use mq_store::{FileBackend, OpenError, check_compatibility};
@@ -65,6 +66,7 @@ pub(crate) fn load_with_name_servers(
         tracing::warn!("{warning}");
     }
     if let Some(store) = &options.store {
+        check_data_path(store).with_context(|| format!("--store or MQ_STORE is {}", store.display()))?;
         config.store_root.clone_from(store);
     }
     reject_incompatible_store(&config.store_root)?;
@@ -78,6 +80,11 @@ pub(crate) fn load_with_name_servers(
     }
     config.grpc_port = options.grpc_port.or(config.grpc_port);
     Ok(config)
+}
+
+/// Parses a flag that names where data is created. No shell expands `--flag=~/data`, or a variable in a service's file.
+pub(crate) fn data_path_parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path: PathBuf| check_data_path(&path).map(|()| path))
 }
 
 /// Returns the text of a `broker.conf`.

@@ -5,6 +5,7 @@
 
 mod admin;
 mod advice;
+mod ambiguous_values;
 mod bad_input;
 mod bench;
 mod certificates;
