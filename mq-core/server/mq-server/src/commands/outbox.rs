@@ -223,11 +223,8 @@ impl ListArguments {
 async fn list(arguments: &ListArguments) -> Result<OutputTable> {
     let columns =
         ["database", "seq", "state", "created", "group", "topic", "order key", "keys", "message id", "last error"];
-    let mut table = OutputTable::new(&columns)
-        .times(&["created"])
-        .prose(&["keys", "last error"])
-        .single_line(&["order key", "keys", "last error"])
-        .optional(&["message id"]);
+    let mut table =
+        OutputTable::new(&columns).times(&["created"]).prose(&["keys", "last error"]).optional(&["message id"]);
     let mut remarks = Vec::new();
     for (name, outbox) in arguments.outbox.open(None).await? {
         let entries = outbox.list(|entry| arguments.matches(entry), arguments.limit.saturating_add(1)).await;
@@ -245,7 +242,7 @@ async fn list(arguments: &ListArguments) -> Result<OutputTable> {
             remarks.push(format!("The database {name:?} has more such rows: raise --limit to see them."));
         }
     }
-    Ok(table.remark(remarks.join("\n")))
+    Ok(table.remarks(remarks))
 }
 
 async fn retry(arguments: &RetryArguments) -> Result<OutputTable> {
@@ -302,7 +299,7 @@ async fn change_each(
             }
         }
     }
-    OutputTable::done(done.join("\n")).with_outcome(outcome)
+    OutputTable::done_lines(done).with_outcome(outcome)
 }
 
 async fn compare(arguments: &CompareArguments) -> Result<OutputTable> {
@@ -316,10 +313,8 @@ async fn compare(arguments: &CompareArguments) -> Result<OutputTable> {
     };
     let compared = txn_commands::compare(&common.connect().await?, &request).await;
     let Comparison { differences, notes, reliability } = compared.map_err(with_credentials_hint)?;
-    let mut table = OutputTable::new(&["finding", "at", "transaction", "topic", "keys"])
-        .times(&["at"])
-        .prose(&["keys"])
-        .single_line(&["keys"]);
+    let mut table =
+        OutputTable::new(&["finding", "at", "transaction", "topic", "keys"]).times(&["at"]).prose(&["keys"]);
     let status = if differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(DIFFERENT) };
     for Difference { kind, transaction } in differences {
         let began = timestamp::format(transaction.id.born());
@@ -331,7 +326,7 @@ async fn compare(arguments: &CompareArguments) -> Result<OutputTable> {
             transaction.keys.into(),
         ]);
     }
-    Ok(table.remark(notes.join("\n")).with_outcome(reliability).with_exit_code(status))
+    Ok(table.remarks(notes).with_outcome(reliability).with_exit_code(status))
 }
 
 fn schema(engine: Engine, version: usize, goose: bool) -> Result<OutputTable> {

@@ -125,7 +125,7 @@ async fn status(admin: &Admin, wanted: Option<&str>) -> Result<OutputTable> {
         table.row(row);
     }
     buckets.dedup();
-    Ok(table.remark([buckets, kept].concat().join("\n")).failures(failures))
+    Ok(table.remarks([buckets, kept].concat()).failures(failures))
 }
 
 /// Returns the cells from the state on, without the error. A broker without a tier has only the state.
@@ -214,5 +214,5 @@ async fn verify(config: &BrokerConfig, branch: Option<&str>) -> Result<OutputTab
         "logBytes": report.log_bytes,
     });
     let failure = (!errors.is_empty()).then(|| format!("{url} is damaged: {} findings", errors.len()));
-    Ok(OutputTable::done(lines.join("\n")).document(document).failures(failure.into_iter().collect()))
+    Ok(OutputTable::done_lines(lines).document(document).failures(failure.into_iter().collect()))
 }

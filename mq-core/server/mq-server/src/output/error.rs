@@ -1,5 +1,7 @@
 //! Formats an error for people.
 
+use super::printable;
+
 /// Writes an error and its causes in one line, and omits a cause that the text before it contains.
 #[must_use]
 pub fn format_error(error: &anyhow::Error) -> String {
@@ -10,5 +12,5 @@ pub fn format_error(error: &anyhow::Error) -> String {
             text.push_str(&cause);
         }
     }
-    text
+    printable::hanging(&text)
 }

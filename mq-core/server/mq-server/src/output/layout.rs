@@ -4,6 +4,8 @@
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width, presets};
 use unicode_width::UnicodeWidthStr;
 
+use super::printable;
+
 /// Blanks between two columns.
 const GAP: usize = 2;
 /// The narrowest column for text that may break anywhere.
@@ -89,6 +91,11 @@ pub(super) fn records(columns: &[TableColumn], width: usize) -> String {
     let record = |row| columns.iter().map(|column| field(column, row)).collect::<Vec<_>>().join("\n");
     let rows = columns.first().map_or(0, |column| column.cells.len());
     (0..rows).map(record).collect::<Vec<_>>().join("\n\n")
+}
+
+/// Makes a [`paragraph`] of each text. A line feed within a text is shown as its escape.
+pub(super) fn paragraphs(texts: &[String], width: usize, indent: usize) -> String {
+    texts.iter().map(|text| paragraph(&printable::line(text), width, indent)).collect::<Vec<_>>().join("\n")
 }
 
 /// Wraps lines between words, and indents the continuation. A command between backticks is not wrapped, because people copy it.

@@ -3,6 +3,8 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::printable;
+
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 static IS_STDOUT_RESERVED: AtomicBool = AtomicBool::new(false);
 
@@ -21,6 +23,7 @@ pub(crate) fn print_line(line: impl std::fmt::Display) {
     if IS_JSON.load(Ordering::Relaxed) {
         return mq_process::log::print_banner(&line.to_string());
     }
+    let line = printable::lines(&line.to_string());
     if IS_STDOUT_RESERVED.load(Ordering::Relaxed) {
         let _ = writeln!(std::io::stderr(), "{line}");
         return;
@@ -28,4 +31,9 @@ pub(crate) fn print_line(line: impl std::fmt::Display) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}");
     let _ = out.flush();
+}
+
+/// Prints progress or a warning as one line on stderr, so that stdout has nothing but the result.
+pub(crate) fn note(line: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stderr(), "{}", printable::line(&line.to_string()));
 }

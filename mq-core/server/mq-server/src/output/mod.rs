@@ -3,6 +3,7 @@
 mod error;
 mod layout;
 mod lines;
+pub(crate) mod printable;
 mod table;
 pub(crate) mod timeline;
 pub(crate) mod timestamp;
@@ -10,7 +11,7 @@ pub(crate) mod timestamp;
 use comfy_table::Table;
 
 pub use error::format_error;
-pub(crate) use lines::{print_line, reserve_stdout, use_log_format};
+pub(crate) use lines::{note, print_line, reserve_stdout, use_log_format};
 pub(crate) use table::OutputTable;
 
 /// The width when the output goes to a pipe or a file.

@@ -7,7 +7,7 @@ use anyhow::Result;
 use serde_json::{Map, Value};
 
 use super::layout::{self, TableColumn};
-use super::{OutputFormat, format_error, print_line, timestamp};
+use super::{OutputFormat, format_error, note, print_line, printable, timestamp};
 
 /// A table cuts long texts after this many characters. JSON has the whole text.
 const MAX_CELL_CHARS: usize = 60;
@@ -19,9 +19,9 @@ pub(crate) struct OutputTable {
     /// Columns that a table formats in a special way.
     formats: Vec<(&'static str, ColumnFormat)>,
     rows: Vec<Vec<Value>>,
-    /// Text below the table. Programs can derive it from the rows.
-    remark: String,
-    /// The remark has a layout of its own, and is not wrapped.
+    /// The lines below the table. Programs can derive them from the rows.
+    remarks: Vec<String>,
+    /// The remarks have a layout of their own, and are not wrapped.
     is_preformatted: bool,
     /// JSON that replaces the rows.
     document: Option<Value>,
@@ -45,8 +45,6 @@ enum ColumnFormat {
     Truncated,
     /// A text that is shown in full. A word that is wider than the column is broken.
     Prose,
-    /// A text from a client, whose control characters are shown as blanks. So it cannot add a row.
-    SingleLine,
     /// Left out if the terminal is too narrow for all columns.
     Optional,
     /// Left out of tables.
@@ -60,7 +58,7 @@ impl OutputTable {
             title: None,
             formats: Vec::new(),
             rows: Vec::new(),
-            remark: String::new(),
+            remarks: Vec::new(),
             is_preformatted: false,
             document: None,
             failures: Vec::new(),
@@ -134,11 +132,6 @@ impl OutputTable {
         self.with_format(columns, ColumnFormat::Prose)
     }
 
-    /// Marks columns with texts that clients choose.
-    pub(crate) fn single_line(self, columns: &[&'static str]) -> Self {
-        self.with_format(columns, ColumnFormat::SingleLine)
-    }
-
     /// Marks columns that a table may leave out, in this order, if the terminal is too narrow. The table then names them.
     pub(crate) fn optional(self, columns: &[&'static str]) -> Self {
         self.with_format(columns, ColumnFormat::Optional)
@@ -157,7 +150,12 @@ impl OutputTable {
 
     /// A sentence without rows, about what was done.
     pub(crate) fn done(remark: impl Into<String>) -> Self {
-        Self { remark: remark.into(), ..Self::new(&[]) }
+        Self::new(&[]).remark(remark)
+    }
+
+    /// Like [`Self::done`], with several lines.
+    pub(crate) fn done_lines(lines: Vec<String>) -> Self {
+        Self::new(&[]).remarks(lines)
     }
 
     /// Deleting succeeds also if nothing was there, but then the text says so.
@@ -175,9 +173,15 @@ impl OutputTable {
         self.rows.is_empty()
     }
 
-    pub(crate) fn remark(mut self, remark: impl Into<String>) -> Self {
-        self.remark = remark.into();
-        self
+    /// Sets one line below the table. An empty one is left out.
+    pub(crate) fn remark(self, remark: impl Into<String>) -> Self {
+        let remark: String = remark.into();
+        self.remarks(if remark.is_empty() { Vec::new() } else { vec![remark] })
+    }
+
+    /// Sets the lines below the table. A line feed within one of them is shown as its escape.
+    pub(crate) fn remarks(self, remarks: Vec<String>) -> Self {
+        Self { remarks, ..self }
     }
 
     /// Sets JSON that replaces the rows. [`timestamp::format_fields`] converts its times.
@@ -192,27 +196,25 @@ impl OutputTable {
             OutputFormat::Json => {
                 // A reader such as `head` may close the pipe early.
                 let _ = writeln!(std::io::stdout(), "{}", serde_json::to_string_pretty(&self.json())?);
-                let has_remark = self.document.is_none() && !self.columns.is_empty() && !self.remark.is_empty();
-                if has_remark {
-                    // On stderr, so that stdout has nothing but rows.
-                    let _ = writeln!(std::io::stderr(), "{}", self.remark);
+                if self.document.is_none() && !self.columns.is_empty() {
+                    self.remarks.iter().for_each(note);
                 }
             }
             OutputFormat::Table => {
                 let width = super::width();
-                match (self.columns.is_empty(), self.rows.is_empty(), self.remark.is_empty()) {
+                match (self.columns.is_empty(), self.rows.is_empty(), self.remarks.is_empty()) {
                     (false, false, _) => print_line(self.render(width)),
                     (false, true, true) => print_line("nothing found"),
                     // The remark replaces an empty table.
                     _ => {}
                 }
-                if self.remark.is_empty() {
+                if self.remarks.is_empty() {
                     return Ok(());
                 }
                 if self.is_preformatted {
-                    print_line(&self.remark);
+                    self.remarks.iter().for_each(print_line);
                 } else {
-                    print_line(layout::paragraph(&self.remark, width, 0));
+                    print_line(layout::paragraphs(&self.remarks, width, 0));
                 }
             }
         }
@@ -225,7 +227,7 @@ impl OutputTable {
             return document.clone();
         }
         if self.columns.is_empty() {
-            return serde_json::json!({ "done": self.remark });
+            return serde_json::json!({ "done": self.remarks.join("\n") });
         }
         self.rows.iter().map(|row| Self::object(&self.columns, row)).collect()
     }
@@ -258,8 +260,8 @@ impl OutputTable {
             Some((0, table)) => table,
             Some((count, table)) => {
                 let names = optional[..count].join(", ");
-                let note = format!("(Hidden columns: {names}. Widen the terminal, or use --json.)");
-                format!("{table}\n{}", layout::paragraph(&note, width, 1))
+                let hidden = format!("(Hidden columns: {names}. Widen the terminal, or use --json.)");
+                format!("{table}\n{}", layout::paragraph(&hidden, width, 1))
             }
         }
     }
@@ -276,8 +278,8 @@ impl OutputTable {
         let is_number =
             !has_unit && !self.rows.is_empty() && self.rows.iter().all(|row| row[at].is_number() || row[at].is_null());
         TableColumn {
-            name: title.to_owned(),
-            cells: cells.collect(),
+            name: printable::line(title),
+            cells: cells.map(|cell| printable::line(&cell)).collect(),
             is_number,
             is_breakable: is(ColumnFormat::Truncated) || is(ColumnFormat::Prose),
         }
@@ -293,7 +295,6 @@ impl ColumnFormat {
             Self::Retention => Some(timestamp::retention_text(cell.as_u64())),
             Self::List(separator) => Some(cell.as_array()?.iter().map(text).collect::<Vec<_>>().join(separator)),
             Self::Truncated => Some(truncate(text(cell))),
-            Self::SingleLine => Some(text(cell).replace(char::is_control, " ")),
             Self::Prose | Self::Optional | Self::JsonOnly => None,
         }
     }

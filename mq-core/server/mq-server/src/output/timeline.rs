@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use mq_admin::explain::{Explanation, MissingStep, PendingStep, Stage, StepSource, TimelineStep};
 use mq_client::UnixMillis;
 
-use super::{OutputTable, layout, print_line, timestamp};
+use super::{OutputTable, layout, print_line, printable, timestamp};
 
 /// How much of a unique key is shown to tell several messages apart.
 const SHOWN_ID_CHARS: usize = 8;
@@ -32,19 +32,14 @@ pub(crate) fn render(explanation: &Explanation, width: usize) -> String {
         });
     }
     let conclusions = conclusions(explanation, &TimelineFormatter { messages: messages.len() });
-    sections.push(layout::paragraph(&conclusions.join("\n"), width, "missing: ".len()));
+    sections.push(layout::paragraphs(&conclusions, width, "missing: ".len()));
     sections.join("\n")
 }
 
 fn heading(explanation: &Explanation, message: &str) -> String {
     let topic = explanation.topics.get(message).map(|topic| format!(" of {topic}")).unwrap_or_default();
     let tag = explanation.tags.get(message).map(|tag| format!(", tag {tag}")).unwrap_or_default();
-    printable(&format!("message {message}{topic}{tag}"))
-}
-
-/// A client chooses ids, tags and errors, and must not be able to add a line or to control the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
+    printable::line(&format!("message {message}{topic}{tag}"))
 }
 
 fn conclusions(explanation: &Explanation, formatter: &TimelineFormatter) -> Vec<String> {
@@ -62,10 +57,10 @@ fn conclusions(explanation: &Explanation, formatter: &TimelineFormatter) -> Vec<
     let groups: Vec<Vec<&MissingStep>> = group_by(missing, |one| (one.stage, &one.fix, shape(&one.why))).collect();
     // Neighbouring reasons with the same fix share the line with that fix.
     for same_fix in groups.chunk_by(|one, next| one[0].fix == next[0].fix) {
-        lines.extend(same_fix.iter().map(|same| formatter.missing(same)));
+        lines.extend(same_fix.iter().flat_map(|same| formatter.missing(same)));
         lines.extend(Some(&same_fix[0][0].fix).filter(|fix| !fix.is_empty()).map(|fix| format!("    fix: {fix}")));
     }
-    lines.extend(unsearched.iter().map(|place| format!("not searched: {}", printable(place))));
+    lines.extend(unsearched.iter().map(|place| format!("not searched: {place}")));
     lines
 }
 
@@ -75,8 +70,7 @@ fn steps_table(steps: &[&TimelineStep]) -> OutputTable {
     // If all steps are of one day, its date is the column's title.
     let date = if dates.len() == 1 { dates.first().cloned() } else { None };
     let near = date.as_ref().map(|_| steps[0].at);
-    let mut table =
-        OutputTable::new(&["at", "step", "what", "source"]).title("at", date).prose(&["what"]).single_line(&["what"]);
+    let mut table = OutputTable::new(&["at", "step", "what", "source"]).title("at", date).prose(&["what"]);
     for same in group_by(steps, |step| (step.stage, step.source, &step.client, &step.what)) {
         let step = same[0];
         let times = match same.len() {
@@ -110,15 +104,12 @@ impl TimelineFormatter {
         }
     }
 
-    fn missing(&self, same: &[&MissingStep]) -> String {
+    fn missing(&self, same: &[&MissingStep]) -> Vec<String> {
         let message_names = self.subject_suffix(same.iter().map(|one| &*one.message));
-        let due =
-            due(same.iter().filter_map(|one| one.due)).map(|due| format!("\n  retry: at {due}")).unwrap_or_default();
-        format!(
-            "missing: {}{message_names}: {}{due}",
-            stage_name(same[0].stage),
-            merge_sentences(same.iter().map(|one| &*one.why))
-        )
+        let why = merge_sentences(same.iter().map(|one| &*one.why));
+        let mut lines = vec![format!("missing: {}{message_names}: {why}", stage_name(same[0].stage))];
+        lines.extend(due(same.iter().filter_map(|one| one.due)).map(|due| format!("  retry: at {due}")));
+        lines
     }
 
     fn subject_suffix<'m>(&self, messages: impl Iterator<Item = &'m str>) -> String {
@@ -166,7 +157,7 @@ fn merge_sentences<'t>(texts: impl Iterator<Item = &'t str>) -> String {
             _ => (*word).to_owned(),
         }
     };
-    printable(&texts[0].iter().enumerate().map(word).collect::<Vec<_>>().join(" "))
+    texts[0].iter().enumerate().map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a time, or the first and the last of several.

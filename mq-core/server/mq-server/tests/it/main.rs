@@ -11,6 +11,7 @@ mod bench;
 mod certificates;
 mod configuration;
 mod console;
+mod control_characters;
 mod descriptors;
 mod doctor;
 mod explain;

@@ -176,7 +176,7 @@ pub(super) async fn broker(admin: &Admin, command: &BrokerSubcommand) -> Result<
                 let remark = change.with_context(|| format!("broker {}", master.name))?;
                 lines.push(format!("{}: changed. {remark}", master.name).trim_end().to_owned());
             }
-            Ok(OutputTable::done(lines.join("\n")))
+            Ok(OutputTable::done_lines(lines))
         }
         BrokerSubcommand::Clean { target, broker } => clean(admin, *target, broker.as_deref()).await,
         BrokerSubcommand::Add { broker, replicas } => drain::add(admin, broker, *replicas).await,
@@ -215,12 +215,12 @@ async fn clean(admin: &Admin, target: CleanTarget, broker: Option<&str>) -> Resu
         let remark = admin.clean(&master, target).await.with_context(|| format!("broker {}", master.name))?.remark;
         lines.push(format!("{}: cleaned. {remark}", master.name).trim_end().to_owned());
     }
-    Ok(OutputTable::done(lines.join("\n")))
+    Ok(OutputTable::done_lines(lines))
 }
 
 async fn set_writable(admin: &Admin, broker: &str, allow: bool) -> Result<OutputTable> {
     let access = if allow { "are writable" } else { "are read only" };
     let responses = admin.allow_writes(broker, allow).await?.into_iter();
     let lines = responses.map(|(address, topics)| format!("{address}: {topics} topics of {broker} {access}"));
-    Ok(OutputTable::done(lines.collect::<Vec<_>>().join("\n")))
+    Ok(OutputTable::done_lines(lines.collect()))
 }

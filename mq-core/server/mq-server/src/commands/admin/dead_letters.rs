@@ -6,7 +6,7 @@ use anyhow::Result;
 use mq_admin::{Admin, DeadLetterIdentity, ResentDeadLetter};
 use mq_client::property;
 
-use crate::output::OutputTable;
+use crate::output::{OutputTable, note};
 
 pub(super) async fn resend(admin: &Admin, group: &str, key: &str) -> Result<OutputTable> {
     let mut table = OutputTable::new(&["unique key", "original topic", "keys", "offset id"]);
@@ -27,7 +27,7 @@ pub(super) async fn resend(admin: &Admin, group: &str, key: &str) -> Result<Outp
     };
     // The command still succeeds, because running it again would deliver the messages twice.
     if let Err(error) = closed {
-        eprintln!("The dead letters were resent, but could not be closed: {error}");
+        note(format_args!("The dead letters were resent, but could not be closed: {error}"));
     }
     Ok(table.remark(format!("group {group} gets them again; the dead letters themselves stay in their topic")))
 }

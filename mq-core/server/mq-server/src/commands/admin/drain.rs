@@ -9,7 +9,7 @@ use mq_protocol::cluster::{BrokerRecord, BrokerState};
 use mq_protocol::drain::{DrainOptions, DrainReport, Remainder, RemainderKind};
 use tokio::time::{Instant, sleep};
 
-use crate::output::OutputTable;
+use crate::output::{OutputTable, note};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the command tolerates a broker that does not report its drain. It outlasts a failover or a restart.
@@ -42,7 +42,7 @@ pub(super) struct DrainArguments {
 }
 
 pub(super) async fn add(admin: &Admin, name: &str, replicas: Option<usize>) -> Result<OutputTable> {
-    eprintln!("Waiting for {name}. Start it now, if it does not run.");
+    note(format_args!("Waiting for {name}. Start it now, if it does not run."));
     let mut lines = vec![format!("{name} is added.")];
     for skipped in Box::pin(admin.add_broker(name, replicas)).await? {
         lines.push(format!("Not copied: {skipped}"));
@@ -51,7 +51,7 @@ pub(super) async fn add(admin: &Admin, name: &str, replicas: Option<usize>) -> R
         "Message groups and lite topics stay on their brokers until `mq admin topic order TOPIC --spread`.".into(),
     );
     lines.push(SELECTOR_WARNING.into());
-    Ok(OutputTable::done(lines.join("\n")))
+    Ok(OutputTable::done_lines(lines))
 }
 
 pub(super) async fn drain(admin: &Admin, arguments: &DrainArguments) -> Result<OutputTable> {
@@ -67,15 +67,15 @@ pub(super) async fn drain(admin: &Admin, arguments: &DrainArguments) -> Result<O
             ignored_topics: arguments.ignore_topic.clone(),
         };
         Box::pin(admin.start_drain(name, options)).await?;
-        eprintln!("{SELECTOR_WARNING}");
+        note(SELECTOR_WARNING);
     }
     if arguments.status || arguments.no_wait {
         list_grpc_clients(admin, name).await;
         return table(&admin.drain_report(name).await?);
     }
-    eprintln!(
+    note(format_args!(
         "The drain continues if you interrupt this. `mq admin broker drain {name} --status` names topics and groups."
-    );
+    ));
     wait_until_drained(admin, name).await?;
     list_grpc_clients(admin, name).await;
     Ok(OutputTable::done(format!("{name} is drained; run `mq admin broker remove {name}`")))
@@ -100,7 +100,7 @@ async fn wait_until_drained(admin: &Admin, name: &str) -> Result<()> {
             Err(error) => format!("waiting for the master of {name}: {error}"),
         };
         if line != printed {
-            eprintln!("{line}");
+            note(&line);
             printed = line;
         }
         sleep(POLL_INTERVAL).await;
@@ -149,11 +149,11 @@ async fn list_grpc_clients(admin: &Admin, name: &str) {
     if let Ok(report) = Box::pin(admin.drain_report(name)).await
         && !report.grpc_clients.is_empty()
     {
-        eprintln!(
+        note(format_args!(
             "These gRPC clients have recently used {name}. Any whose configured endpoints lead only to it will stop working:"
-        );
+        ));
         for client in &report.grpc_clients {
-            eprintln!("  {}", client.escape_debug());
+            note(format_args!("  {client}"));
         }
     }
 }
@@ -167,10 +167,12 @@ pub(super) async fn remove(admin: &Admin, name: &str, successor: Option<&str>) -
             Box::pin(admin.remove_broker(name)).await?;
         }
     }
-    Ok(OutputTable::done(format!(
-        "{name} is removed. Stop its processes. If it is a replica group, then run `mq admin cluster delete {name}`.\n\
-         Under `mq up --brokers`, skip both steps: the broker keeps running and stores no more messages."
-    )))
+    Ok(OutputTable::done_lines(vec![
+        format!(
+            "{name} is removed. Stop its processes. If it is a replica group, then run `mq admin cluster delete {name}`."
+        ),
+        "Under `mq up --brokers`, skip both steps: the broker keeps running and stores no more messages.".into(),
+    ]))
 }
 
 #[cfg(test)]

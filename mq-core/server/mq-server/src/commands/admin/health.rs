@@ -84,7 +84,7 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
     if broker.is_none() {
         warnings.extend(missing_masters_warning(admin).await?);
     }
-    Ok(if warnings.is_empty() { table } else { table.remark(warnings.join("\n")) })
+    Ok(table.remarks(warnings))
 }
 
 /// Returns a warning if a broker is left out because it has no master.

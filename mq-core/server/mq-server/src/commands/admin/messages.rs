@@ -183,7 +183,10 @@ fn details(message: &ReceivedMessage) -> OutputTable {
         field(name, value.to_string().into());
         properties.insert(name.to_string(), value.to_string().into());
     }
-    field("body", String::from_utf8_lossy(&message.body).into());
+    // A cell is one line, so each line of the body gets a row.
+    for (number, line) in String::from_utf8_lossy(&message.body).lines().enumerate() {
+        field(if number == 0 { "body" } else { "" }, line.into());
+    }
     let mut document = object(message);
     document["log_offset"] = message.log_offset.0.into();
     document["born"] = timestamp::format(message.born_timestamp);

@@ -29,7 +29,6 @@ mod timers;
 mod topics;
 mod transactions;
 
-use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::options::connection::CommonOptions;
-use crate::output::{OutputFormat, OutputTable};
+use crate::output::{OutputFormat, OutputTable, note};
 
 #[derive(Debug, Args)]
 pub(crate) struct AdminOptions {
@@ -164,7 +163,7 @@ pub(crate) async fn run(options: &AdminOptions, output: OutputFormat) -> Result<
         }
         let Some(seconds) = options.watch else { return table.outcome() };
         if let Err(failure) = table.outcome() {
-            let _ = writeln!(std::io::stderr(), "error: {failure}");
+            note(format_args!("error: {failure}"));
         }
         tokio::time::sleep(Duration::from_secs(seconds)).await;
     }

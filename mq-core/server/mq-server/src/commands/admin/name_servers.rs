@@ -47,7 +47,7 @@ pub(super) async fn namesrv(admin: &Admin, command: &NamesrvSubcommand) -> Resul
         NamesrvSubcommand::Set { settings } => {
             let responses = admin.change_name_server_settings(settings).await?;
             let line = |(address, remark)| format!("{address}: changed. {remark}").trim_end().to_owned();
-            Ok(OutputTable::done(responses.into_iter().map(line).collect::<Vec<_>>().join("\n")))
+            Ok(OutputTable::done_lines(responses.into_iter().map(line).collect()))
         }
         NamesrvSubcommand::Add { address } => {
             let (has_changed, members) = change_members(admin, ControllerMemberChange::Add(address.clone())).await?;

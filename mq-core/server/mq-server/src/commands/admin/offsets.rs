@@ -96,25 +96,24 @@ async fn reset(admin: &Admin, group: &str, topic: &str, to: TimeSpec, apply: boo
     ensure_group_exists(admin, group).await?;
     let to = to.resolve(timestamp::now());
     let resets = admin.plan_reset(group, topic, to).await?;
-    let skipped = repeat::inbox_skip_remark(admin, group, &resets, !apply).await;
-    let mut skipped = skipped.map(|skipped| format!("\n{skipped}")).unwrap_or_default();
+    let outcome = if apply { format!("group {group} continues from there in {topic}") } else { DRY_RUN_REMARK.into() };
+    let mut remarks = vec![outcome];
+    remarks.extend(repeat::inbox_skip_remark(admin, group, &resets, !apply).await);
     let dropped = admin.retries_dropped_by_reset(group, topic, to).await?;
     if dropped > 0 {
-        skipped.push_str(&format!("\nthis also skips the messages that are in flight or wait for a retry: {dropped}"));
+        remarks.push(format!("this also skips the messages that are in flight or wait for a retry: {dropped}"));
     }
     let left = admin.retries_left_by_skip(group, topic, to).await?;
     if left > 0 {
         let retries = topic::retry_topic(group);
-        skipped.push_str(&format!(
-            "\nretries that still come: {left}; `mq admin offset skip {group} {retries}` skips them once they are due"
+        remarks.push(format!(
+            "retries that still come: {left}; `mq admin offset skip {group} {retries}` skips them once they are due"
         ));
     }
-    let table = plan(resets);
-    if !apply {
-        return Ok(table.remark(format!("{DRY_RUN_REMARK}{skipped}")));
+    if apply {
+        admin.reset(group, topic, to).await?;
     }
-    admin.reset(group, topic, to).await?;
-    Ok(table.remark(format!("group {group} continues from there in {topic}{skipped}")))
+    Ok(plan(resets).remarks(remarks))
 }
 
 async fn clone(admin: &Admin, from: &str, to: &str, topic: Option<&str>, apply: bool) -> Result<OutputTable> {

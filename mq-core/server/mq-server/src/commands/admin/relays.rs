@@ -33,7 +33,7 @@ pub(super) async fn relay(admin: &Admin, command: &RelaySubcommand) -> Result<Ou
 async fn list(admin: &Admin) -> Result<OutputTable> {
     let survey = admin.survey_relays(&admin.masters().await?, &RelayQuery::OldestRows).await?;
     let columns = ["group", "database", "database id", "relay", "rows", "rejected", "oldest row seconds", "problem"];
-    let mut table = OutputTable::new(&columns).prose(&["problem"]).single_line(&columns).optional(&["relay"]);
+    let mut table = OutputTable::new(&columns).prose(&["problem"]).optional(&["relay"]);
     let rivals = survey.rival_leaders().concat();
     let mut unserved = Vec::new();
     for outbox @ RelayedOutbox { group: served, client_id, database } in &survey.outboxes {

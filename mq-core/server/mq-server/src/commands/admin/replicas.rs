@@ -67,7 +67,7 @@ pub(super) async fn status(admin: &Admin, extra_addresses: &[String]) -> Result<
     if rows.is_empty() {
         remarks.push(NO_BROKER_REMARK.into());
     }
-    Ok(table(rows, !groups.is_empty()).remark(remarks.join("\n")))
+    Ok(table(rows, !groups.is_empty()).remarks(remarks))
 }
 
 fn no_leader_remark(error: &ClientError) -> String {

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::messages;
 use super::reader::{self, ReadMessagesOptions};
 use crate::options::time::TimeSpec;
-use crate::output::{OutputFormat, timestamp};
+use crate::output::{OutputFormat, note, printable, timestamp};
 
 /// How long a broker holds a pull until a message arrives.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -88,8 +88,7 @@ async fn watch_queues(
                 true => ("does not exist yet", TimeSpec::Start),
                 false => ("is watched", TimeSpec::At(began)),
             };
-            let _ =
-                writeln!(io::stderr(), "{} {what}: each message is shown as it arrives, until Ctrl-C", options.topic);
+            note(format_args!("{} {what}: each message is shown as it arrives, until Ctrl-C", options.topic));
             default_start = later;
         }
         for (queue, start) in new {
@@ -132,9 +131,8 @@ fn print(message: &ReceivedMessage, number: u32, output: OutputFormat) -> io::Re
         OutputFormat::Table => {
             let named =
                 |name: &str, value: Option<&str>| value.map(|value| format!(", {name} {value}")).unwrap_or_default();
-            writeln!(
-                out,
-                "[{number}] {} {} {}, queue {}, offset {}{}{}, id {}\n{}\n",
+            let heading = format!(
+                "[{number}] {} {} {}, queue {}, offset {}{}{}, id {}",
                 timestamp::date(message.store_timestamp),
                 timestamp::time_of_day(message.store_timestamp),
                 message.topic,
@@ -143,8 +141,13 @@ fn print(message: &ReceivedMessage, number: u32, output: OutputFormat) -> io::Re
                 named("keys", message.property(property::KEYS)),
                 named("tags", message.tags()),
                 message.message_id,
-                String::from_utf8_lossy(&message.body),
-            )?;
+            );
+            writeln!(out, "{}", printable::line(&heading))?;
+            // The indent keeps a line of the body from passing for the next message.
+            for line in String::from_utf8_lossy(&message.body).lines() {
+                writeln!(out, "  {}", printable::lines(line))?;
+            }
+            writeln!(out)?;
         }
     }
     out.flush()

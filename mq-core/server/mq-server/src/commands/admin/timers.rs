@@ -30,8 +30,10 @@ pub(super) async fn table(admin: &Admin, broker: Option<&str>) -> Result<OutputT
             ]);
         }
     }
-    let remark = if remarks.is_empty() { "no message waits for a later time".to_owned() } else { remarks.join("\n") };
-    Ok(table.remark(remark).document(document.into()))
+    if remarks.is_empty() {
+        remarks.push("no message waits for a later time".to_owned());
+    }
+    Ok(table.remarks(remarks).document(document.into()))
 }
 
 fn summary_lines(due: &ScheduledMessageSummary) -> impl Iterator<Item = String> {

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::{health, kv, rates, read_json};
 use crate::options::confirmation::ConfirmationFlag;
 use crate::options::time::parse_duration;
-use crate::output::{OutputTable, timestamp};
+use crate::output::{OutputTable, note, timestamp};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TopicSubcommand {
@@ -156,7 +156,7 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             if (1..queues).contains(&before) && admin.placements(topic).await.is_ok_and(|found| !found.is_empty()) {
                 lines.push(format!("its keys keep their queues until you run `mq admin topic order {topic} --spread`"));
             }
-            Ok(OutputTable::done(lines.join("\n")))
+            Ok(OutputTable::done_lines(lines))
         }
         TopicSubcommand::Delete { topic, confirmation } => {
             confirmation.wait_for(&format!("topic {topic} and all its messages will be deleted"), topic)?;
@@ -184,7 +184,9 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
                 warn_of_ineffective_order(admin).await;
             }
             if admin.topic_configs(topic).await?.iter().any(|(_, config)| !perm::writable(config.perm)) {
-                eprintln!("warning: topic {topic} is still read-only; open it with `mq admin topic perm {topic} rw`");
+                note(format_args!(
+                    "warning: topic {topic} is still read-only; open it with `mq admin topic perm {topic} rw`"
+                ));
             }
             Ok(OutputTable::done(format!("topic {topic} is ordered: {order}")))
         }
@@ -265,7 +267,7 @@ async fn entries(admin: &Admin, broker: Option<&str>, query: &QueryConsumeQueue)
         }
         remark.push(format!("{}: offsets {} to {}", master.name, view.min_queue_index, view.max_queue_index));
     }
-    Ok(table.remark(remark.join("\n")))
+    Ok(table.remarks(remark))
 }
 
 async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
@@ -290,12 +292,14 @@ async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
 async fn warn_of_ineffective_order(admin: &Admin) {
     for (address, settings) in admin.name_server_settings().await.unwrap_or_default() {
         if settings.get("orderMessageEnable").is_some_and(|value| value == "false") {
-            eprintln!(
+            note(format_args!(
                 "warning: remoting clients of {address} ignore this order; run `mq admin namesrv set orderMessageEnable=true`"
-            );
+            ));
         }
         if !settings.contains_key("configStorePath") {
-            eprintln!("warning: name server {address} forgets this order when it restarts; start it with --kv-config");
+            note(format_args!(
+                "warning: name server {address} forgets this order when it restarts; start it with --kv-config"
+            ));
         }
     }
 }

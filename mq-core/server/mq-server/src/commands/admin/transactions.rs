@@ -320,7 +320,7 @@ async fn list(admin: &Admin, options: &TxnListOptions) -> Result<OutputTable> {
                 .push(format!("{}: record {} of the half topic is quarantined: {}", master.name, bad.half, bad.reason));
         }
     }
-    Ok(table.remark(remarks.join("\n")).document(serde_json::to_value(pages)?))
+    Ok(table.remarks(remarks).document(serde_json::to_value(pages)?))
 }
 
 /// The response to request 7001, with the broker's name.

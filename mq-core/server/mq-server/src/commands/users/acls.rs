@@ -11,8 +11,8 @@ use mq_protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserDetails};
 use mq_protocol::codes::response;
 use mq_protocol::header::ExplainAccess;
 
-use super::target::{UserEdit, UserTarget, UserTargetOptions, note};
-use crate::output::OutputTable;
+use super::target::{UserEdit, UserTarget, UserTargetOptions};
+use crate::output::{OutputTable, note};
 
 #[derive(Debug, Args)]
 pub(crate) struct AclCommand {

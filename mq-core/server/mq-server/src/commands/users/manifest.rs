@@ -11,9 +11,9 @@ use mq_protocol::ids::UnixMillis;
 use serde::Deserialize;
 
 use super::acls::entries;
-use super::target::{UserEdit, UserTarget, change_result, note};
+use super::target::{UserEdit, UserTarget, change_result};
 use super::{read_secret, update_saved_credentials};
-use crate::output::OutputTable;
+use crate::output::{OutputTable, note};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -18,9 +18,9 @@ use serde_json::Value;
 use crate::options::confirmation::ConfirmationFlag;
 use crate::options::credentials::SavedCredentials;
 use crate::options::time::parse_duration;
-use crate::output::{OutputFormat, OutputTable, timestamp};
+use crate::output::{OutputFormat, OutputTable, note, timestamp};
 pub(crate) use acls::{AclCommand, acl};
-use target::{UserEdit, UserTarget, UserTargetOptions, note};
+use target::{UserEdit, UserTarget, UserTargetOptions};
 
 /// A longer file is no secret, but a mistake.
 const MAX_SECRET_BYTES: usize = 1024;

@@ -1,7 +1,6 @@
 //! Where `mq user` and `mq acl` act: in the file of a stopped store, through the server that has a store open, or at the masters
 //! of a cluster. Each command says on stderr which it was.
 
-use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +17,7 @@ use mq_protocol::ids::UnixMillis;
 use crate::commands::admin::ensure_none_absent;
 use crate::options::credentials::{ClientSecurityFlags, with_credentials_hint};
 use crate::options::settings::{self, BrokerConfigOptions};
-use crate::output::OutputTable;
+use crate::output::{OutputTable, note};
 use crate::store_directory::endpoint::{EndpointAddress, StoreEndpoint};
 use crate::store_directory::{is_in_use, nodes};
 
@@ -82,11 +81,6 @@ impl ClusterMasters {
         let absent = admin.brokers_without_master().await?;
         Ok((has_several || !absent.is_empty()).then_some(Self { admin, absent }))
     }
-}
-
-/// Prints a line on stderr, so that stdout has nothing but a secret or a table.
-pub(super) fn note(line: impl std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 /// Returns the result of a change. It prints nothing for people, because they have read the report on stderr.
