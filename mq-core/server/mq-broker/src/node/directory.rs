@@ -1,8 +1,6 @@
 //! Converts a store directory to a replica's, and back to a standalone store, and edits the users of a stopped one.
 
-use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,6 +13,7 @@ use mq_replica::group::{LogRepairError, StoreIdentity};
 use mq_store::{Backend, CloseError, FileBackend, OpenError, Store, StoreOptions, SystemClock};
 use tracing::warn;
 
+use super::permissions::make_store_private;
 use super::restore::check_no_restore_is_unfinished;
 use crate::broker::role::COMMITTED;
 use crate::broker::settings::store_options;
@@ -78,6 +77,7 @@ pub fn edit_user_table<T>(
     {
         return Err(EditUsersError::Replica { directory: store_root.to_owned(), group });
     }
+    make_store_private(store_root);
     DurableUserTable::open(store_root)?.change(|users| edit(users).map_err(EditUsersError::Rejected))
 }
 
@@ -110,16 +110,6 @@ pub(super) fn check_is_not_a_replica(backend: &dyn Backend, config: &BrokerConfi
     Err(StartError::Directory(format!(
         "it is a replica of {group}; set enableControllerMode=true, or run `mq cluster release` on it"
     )))
-}
-
-/// Control records have the users' signing keys, so other users of this machine must not read the log.
-pub(super) fn make_log_private(config: &BrokerConfig) {
-    let directory = config.store_root.join("commitlog");
-    let restricted =
-        fs::create_dir_all(&directory).and_then(|()| fs::set_permissions(&directory, Permissions::from_mode(0o700)));
-    if let Err(error) = restricted {
-        warn!(%error, "other users of this machine may be able to read signing keys; run `chmod 700 {}`", directory.display());
-    }
 }
 
 /// Returns true if the directory that `config` names is a replica's.

@@ -43,7 +43,7 @@ const NO_SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns the node's membership in its group, with the directory's identity. An empty directory gets a new one.
 pub(super) fn member(config: &BrokerConfig, backend: Arc<dyn Backend>) -> Result<Arc<Member>, StartError> {
     let identity = directory::identity(&*backend, config)?;
-    directory::make_log_private(config);
+    super::permissions::make_log_private(config);
     let host = advertised_host(config);
     let mut values = config.values();
     // The member adds the length that the files of its store really have.

@@ -8,6 +8,7 @@ mod directory;
 mod group;
 mod interruption;
 mod leadership;
+mod permissions;
 mod registration_role;
 mod repair;
 mod restore;
@@ -92,7 +93,7 @@ impl Node {
         } else {
             directory::check_is_not_a_replica(&*backend, &config)?;
             if config.tier.is_enabled() {
-                directory::make_log_private(&config);
+                permissions::make_log_private(&config);
             }
             let broker = Broker::open(None, backend.clone(), config, clock.clone())?;
             // The store decides some settings.
@@ -100,6 +101,8 @@ impl Node {
             handle.set_broker(Some(broker));
             handle
         };
+        permissions::make_store_private(&handle.config().store_root);
+        permissions::make_archive_private(handle.config());
         let remoting = ClientRouter::new(handle.clone(), backend.clone());
         Ok(Self { handle, remoting, backend, clock })
     }

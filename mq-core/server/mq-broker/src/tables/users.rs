@@ -3,10 +3,8 @@
 //! The file has signing keys, so only its owner may read it. It has no `.bak`, because falling back to an older version
 //! would restore revoked rights. The service checks who may change the table.
 
-use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
@@ -29,25 +27,8 @@ pub fn read_user_table(store_root: &Path) -> io::Result<UserTable> {
     Ok(ConfigFile::new(store_root, FILE).load_private(parse)?.unwrap_or_default())
 }
 
-/// Closes a store with users to the machine's other accounts, because its log may have the signing keys too.
-fn make_private(store_root: &Path, table: &UserTable) {
-    const GROUP_AND_OTHERS: u32 = 0o077;
-    if table.is_empty() {
-        return;
-    }
-    let outcome = fs::metadata(store_root).and_then(|metadata| match metadata.permissions().mode() {
-        mode if mode == mode & !GROUP_AND_OTHERS => Ok(()),
-        mode => fs::set_permissions(store_root, Permissions::from_mode(mode & !GROUP_AND_OTHERS)),
-    });
-    // A mounted volume may belong to another account.
-    if let Err(error) = outcome {
-        tracing::warn!(store = %store_root.display(), %error, "other accounts may read the store; run `chmod go=` on it");
-    }
-}
-
 /// Readers take no lock, and never wait for the disk.
 pub(crate) struct DurableUserTable {
-    store_root: PathBuf,
     file: ConfigFile,
     current: ArcSwap<UserTable>,
     writer: Mutex<UserTableWriter>,
@@ -65,9 +46,7 @@ struct UserTableWriter {
 impl DurableUserTable {
     pub(crate) fn open(store_root: &Path) -> io::Result<Self> {
         let table = read_user_table(store_root)?;
-        make_private(store_root, &table);
         Ok(Self {
-            store_root: store_root.to_owned(),
             file: ConfigFile::new(store_root, FILE),
             revision: watch::Sender::new(0),
             current: ArcSwap::from_pointee(table),
@@ -98,7 +77,7 @@ impl DurableUserTable {
         let mut table = UserTable::clone(&self.load());
         let outcome = edit(&mut table)?;
         if table != **self.load() {
-            self.save(&table)?;
+            self.file.save_private(&table)?;
             writer.is_unsaved = false;
             writer.observer.iter().for_each(|observer| observer(TableUpdate::Whole(as_json(&table))));
             self.publish(table);
@@ -113,7 +92,7 @@ impl DurableUserTable {
         if !writer.is_unsaved && table == **self.load() {
             return Ok(());
         }
-        let saved = self.save(&table);
+        let saved = self.file.save_private(&table);
         writer.is_unsaved = saved.is_err();
         if table != **self.load() {
             self.publish(table);
@@ -126,11 +105,6 @@ impl DurableUserTable {
     pub(crate) fn saved_version(&self) -> Option<u64> {
         let writer = self.writer.lock();
         (!writer.is_unsaved).then(|| self.load().version())
-    }
-
-    fn save(&self, table: &UserTable) -> Result<(), ConfigSaveError> {
-        make_private(&self.store_root, table);
-        self.file.save_private(table)
     }
 
     fn publish(&self, table: UserTable) {

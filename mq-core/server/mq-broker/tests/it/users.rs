@@ -251,15 +251,12 @@ async fn initial_user_is_not_created_beside_another_super_user() {
 }
 
 #[tokio::test]
-async fn store_becomes_private_with_its_first_user() {
+async fn store_is_private_before_its_first_user() {
     let env = BrokerEnv::new();
     let root = env.directory.path();
     fs::set_permissions(root, fs::Permissions::from_mode(0o755)).unwrap();
-    let mode = || fs::metadata(root).unwrap().permissions().mode() & 0o777;
-    let broker = env.start().await;
-    assert_eq!(mode(), 0o755);
-    call(&mut broker.connect().await, create_user("alice")).await;
-    assert_eq!(mode(), 0o700);
+    let _broker = env.start().await;
+    assert_eq!(fs::metadata(root).unwrap().permissions().mode() & 0o777, 0o700);
 }
 
 #[tokio::test]

@@ -46,6 +46,7 @@ pub(crate) struct RelayArguments {
 }
 
 pub(crate) async fn run(arguments: &RelayArguments) -> Result<()> {
+    crate::store_directory::make_new_files_private();
     let RelayArguments { databases, group, consumer_groups, create_tables, max_connections, listen, common } =
         arguments;
     let shutdown = mq_net::shutdown_on_signals(SignalPolicy::ExitOnSecondSignal)?;

@@ -21,7 +21,7 @@ use crate::options::servers::{BrokerOptions, NamesrvOptions, UpOptions};
 use crate::options::settings;
 use crate::output::print_line;
 use crate::store_directory::endpoint::{EndpointAddress, StoreEndpoint};
-use crate::store_directory::nodes;
+use crate::store_directory::{make_new_files_private, nodes};
 
 /// How long `ready` waits for a name server on another machine. Without one, the broker still serves clients that know its
 /// address.
@@ -30,6 +30,7 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCAL_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
+    make_new_files_private();
     let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let mut settings = SecuritySettings::default();
     options.security.apply(&mut settings);
@@ -81,6 +82,7 @@ pub(crate) async fn name_server(options: &NamesrvOptions) -> Result<()> {
 }
 
 pub(crate) async fn broker(options: &BrokerOptions) -> Result<()> {
+    make_new_files_private();
     let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
     let mut config = settings::load_with_name_servers(&options.store, options.namesrv.as_deref())?;
     options.security.apply(&mut config.security_settings);

@@ -7,6 +7,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use mq_store::{Backend, FileBackend};
+use rustix::fs::Mode;
+
+/// Makes all that this process and its children create from now on private to its owner. A umask also reaches the files
+/// that libraries create, such as a SQLite database and the objects of a directory archive.
+pub(crate) fn make_new_files_private() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+}
 
 /// Returns true if another process has the store open.
 pub(crate) fn is_in_use(store: &Path) -> bool {

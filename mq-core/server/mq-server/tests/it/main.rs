@@ -15,6 +15,7 @@ mod control_characters;
 mod descriptors;
 mod doctor;
 mod explain;
+mod file_modes;
 mod grpc;
 mod inboxes;
 mod json_output;

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use self::directory::RestoreDirectory;
 pub(super) use self::directory::check_no_restore_is_unfinished;
 pub use self::error::{RestoreError, RestoreWarning};
-use super::close;
+use super::{close, permissions};
 use crate::broker::{Broker, file_backend};
 use crate::config::{BrokerConfig, BrokerRole};
 use crate::control::last_snapshot;
@@ -83,7 +83,8 @@ pub async fn restore_on(
     let config = slave_config(config, backup.segment_bytes());
     let older_branch = backup.older_branch().map(str::to_owned);
     let writing = spawn_blocking(move || -> Result<_, RestoreError> {
-        super::directory::make_log_private(&config);
+        permissions::make_log_private(&config);
+        permissions::make_store_private(&config.store_root);
         let broker = Broker::open(None, backend, config, Arc::new(SystemClock))?;
         write_log(&broker, chunks, end)?;
         let warnings = replay(&broker, recorded_start, older_branch)?;

@@ -21,7 +21,7 @@ use crate::options::servers::UpOptions;
 use crate::options::settings;
 use crate::output::print_line;
 use crate::store_directory::endpoint::{EndpointAddress, NodeFiles, StoreEndpoint};
-use crate::store_directory::nodes;
+use crate::store_directory::{make_new_files_private, nodes};
 pub(crate) use child::end_with_parent;
 use child::{ChildServerSpec, ReadyAndStopTokens};
 use layout::NodeLayout;
@@ -33,6 +33,7 @@ const SLOW_START: Duration = Duration::from_secs(30);
 
 /// Runs `mq up`, with one node or with several.
 pub(crate) async fn up(options: &UpOptions) -> Result<()> {
+    make_new_files_private();
     let database = options.database.as_deref().map(|url| embedded_database(url, Vec::new())).transpose()?;
     if options.nodes == 1 && options.brokers == 1 {
         return servers::up(options, database).await;
