@@ -21,8 +21,9 @@ pub struct ReplicaAckPolicy {
     pub waits: bool,
     /// Nothing is committed with fewer replicas in sync (`minInSyncReplicas`).
     pub min_replicas: usize,
-    /// Producers are told if fewer replicas have their message (`inSyncReplicas`).
-    pub wanted_replicas: usize,
+    /// Producers are told if fewer replicas have their message (`inSyncReplicas`). `None`: 1 until a slave has been
+    /// connected, and 2 from then on.
+    pub wanted_replicas: Option<usize>,
     /// A slave keeps up while it acknowledges bytes within this time (`haMaxTimeSlaveNotCatchup`).
     pub max_lag: Duration,
 }
@@ -37,17 +38,20 @@ pub(crate) struct InSyncTracker {
     ends: VecDeque<LogOffset>,
     /// The slaves by their connections, because they tell no name.
     slaves: BTreeMap<SocketAddr, ReplicationProgress>,
+    /// True once a slave has been connected, also before this start.
+    has_seen_slave: bool,
 }
 
 impl InSyncTracker {
-    pub(crate) fn new(rules: ReplicaAckPolicy, committed: LogOffset) -> Self {
+    pub(crate) fn new(rules: ReplicaAckPolicy, committed: LogOffset, has_seen_slave: bool) -> Self {
         let (ends, slaves) = Default::default();
-        Self { rules, durable: committed, committed, fully_copied: committed, ends, slaves }
+        Self { rules, durable: committed, committed, fully_copied: committed, ends, slaves, has_seen_slave }
     }
 
     /// Adds a slave that asks for the log from `start`. That request confirms no new bytes, because a slave also sends
     /// it to compare a log that may have diverged.
     pub(crate) fn connected(&mut self, slave: SocketAddr, start: LogOffset) {
+        self.has_seen_slave = true;
         self.on_ack(slave, if self.rules.waits { start.min(self.fully_copied) } else { start });
     }
 
@@ -78,7 +82,7 @@ impl InSyncTracker {
         while let Some(end) = self.ends.pop_front_if(|end| *end <= everywhere) {
             self.committed = end;
         }
-        if replicas >= self.rules.wanted_replicas {
+        if replicas >= self.rules.wanted_replicas.unwrap_or(1 + usize::from(self.has_seen_slave)) {
             self.fully_copied = self.committed;
         }
     }

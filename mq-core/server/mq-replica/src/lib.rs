@@ -16,6 +16,7 @@ mod rate;
 mod receiver;
 mod sender;
 mod slave;
+mod slave_marker;
 mod wire;
 
 pub use in_sync::ReplicaAckPolicy;
@@ -23,4 +24,5 @@ pub use master::ReplicationMaster;
 pub use offset_file::OffsetCheckpointFile;
 pub use port::ReplicationPort;
 pub use slave::ReplicationSlave;
+pub use slave_marker::SlaveMarkerFile;
 pub use wire::ReplicationConnectionError;

@@ -19,6 +19,7 @@ use crate::in_sync::{InSyncTracker, ReplicaAckPolicy};
 use crate::offset_file::OffsetCheckpointFile;
 use crate::port::ReplicationPort;
 use crate::rate::RateMeter;
+use crate::slave_marker::SlaveMarkerFile;
 use crate::{durable, sender};
 
 /// Limit of connections from slaves. Further ones wait.
@@ -33,6 +34,7 @@ pub struct ReplicationMaster {
     rules: ReplicaAckPolicy,
     clock: Arc<dyn Clock>,
     file: Option<OffsetCheckpointFile>,
+    pub(crate) slave_marker: SlaveMarkerFile,
     in_sync: Mutex<InSyncTracker>,
     /// How far and how fast the log was sent to each slave.
     sent: Mutex<HashMap<SocketAddr, (LogOffset, RateMeter)>>,
@@ -49,11 +51,12 @@ impl ReplicationMaster {
         port: Arc<ReplicationPort>,
         rules: ReplicaAckPolicy,
         file: Option<OffsetCheckpointFile>,
+        slave_marker: SlaveMarkerFile,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
         Arc::new(Self {
             durable: durable::watch(&store),
-            in_sync: Mutex::new(InSyncTracker::new(rules, store.high_watermark())),
+            in_sync: Mutex::new(InSyncTracker::new(rules, store.high_watermark(), slave_marker.exists())),
             sent: Mutex::default(),
             replicas: AtomicUsize::new(1),
             fully_copied: AtomicU64::new(store.high_watermark().0),
@@ -62,6 +65,7 @@ impl ReplicationMaster {
             rules,
             clock,
             file,
+            slave_marker,
         })
     }
 

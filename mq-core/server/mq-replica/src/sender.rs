@@ -42,6 +42,7 @@ async fn copy(
     // A master of Apache 5.5.0 begins with its last file here, so that its new slaves lack the older messages.
     let from = if end == LogOffset::ZERO { min } else { end };
     ReplicationConnectionError::check_end(from, min, master.store.durable())?;
+    master.slave_marker.create().await;
     info!(%slave, %from, "a slave is connected");
     master.note_sent(slave, from, 0);
     master.decide(|in_sync| in_sync.connected(slave, from));

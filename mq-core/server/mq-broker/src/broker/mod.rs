@@ -422,7 +422,7 @@ fn open_store(
         "store opened"
     );
     let has_messages = |queue| store.queue_end(topic::SCHEDULE, queue) > QueueOffset::ZERO;
-    let role = RoleState::new(&config, member, &store, &*backend, file, clock);
+    let role = RoleState::new(&config, member, &store, &backend, file, clock);
     let role = role.map_err(|error| StartError::Config { directory: config.store_root.clone(), error })?;
     let delay_levels = config.delay_levels.with_former(has_messages);
     Ok((store, role, BrokerConfig { delay_levels, ..config }))

@@ -8,7 +8,9 @@ use std::time::Duration;
 use mq_protocol::body::{MASTER_ID, ReplicationStatus};
 use mq_protocol::ids::LogOffset;
 use mq_replica::group::Member;
-use mq_replica::{OffsetCheckpointFile, ReplicaAckPolicy, ReplicationMaster, ReplicationPort, ReplicationSlave};
+use mq_replica::{
+    OffsetCheckpointFile, ReplicaAckPolicy, ReplicationMaster, ReplicationPort, ReplicationSlave, SlaveMarkerFile,
+};
 use mq_store::{Backend, Clock, Store};
 use parking_lot::Mutex;
 use tokio_util::task::TaskTracker;
@@ -37,7 +39,7 @@ impl RoleState {
         config: &BrokerConfig,
         member: Option<Arc<Member>>,
         store: &Store,
-        backend: &dyn Backend,
+        backend: &Arc<dyn Backend>,
         file: Option<OffsetCheckpointFile>,
         clock: Arc<dyn Clock>,
     ) -> io::Result<Self> {
@@ -50,17 +52,26 @@ impl RoleState {
         }
         // The master waits for every slave that is in sync anyway, so only the lower limit of the adapted number
         // remains.
-        let wanted_replicas = if config.replication.adapts_wanted_replicas { min_replicas } else { wanted_replicas };
+        let wanted_replicas =
+            if config.replication.adapts_wanted_replicas { Some(min_replicas) } else { wanted_replicas };
         let rules = ReplicaAckPolicy { waits: role == BrokerRole::SyncMaster, min_replicas, wanted_replicas, max_lag };
         Ok(match (member, file) {
             (Some(member), Some(file)) => {
-                Self::Replica(Box::new(GroupReplicaState::new(member, store, backend, file)?))
+                Self::Replica(Box::new(GroupReplicaState::new(member, store, &**backend, file)?))
             }
             _ if role == BrokerRole::Slave => {
                 Self::Slave(ReplicationSlave::new(store.clone(), config.security.connector(), clock))
             }
             (_, file) => {
-                Self::Master(ReplicationMaster::new(store.clone(), replication_port(config), rules, file, clock))
+                let marker = SlaveMarkerFile::open(backend.clone())?;
+                Self::Master(ReplicationMaster::new(
+                    store.clone(),
+                    replication_port(config),
+                    rules,
+                    file,
+                    marker,
+                    clock,
+                ))
             }
         })
     }

@@ -41,7 +41,8 @@ fields! {
         pub master_address: Option<String>,
         /// The host at which slaves and other replicas reach this broker. `None`: the one for clients.
         pub advertised_host: Option<Host>,
-        pub wanted_replicas: usize,
+        /// `None`: 1 until a slave has been connected, and 2 from then on.
+        pub wanted_replicas: Option<usize>,
         /// True if `wanted_replicas` falls to the number in sync, but not below `min_replicas`.
         pub adapts_wanted_replicas: bool,
         pub min_replicas: usize,

@@ -260,9 +260,10 @@ const REPLICATION: &[Setting] = &[
         "A slave copies the log from this address, and not from the one that name servers report. If it cannot reach \
          the master's address for clients, it reads the tables from this host.",
     ),
-    setting("inSyncReplicas", "1", NextStart, &ConfigField(|c| &mut c.replication.wanted_replicas, REPLICAS)).help(
+    setting("inSyncReplicas", "auto", NextStart, &ConfigField(|c| &mut c.replication.wanted_replicas, WANTED)).help(
         "If fewer replicas have a message, a `SYNC_MASTER` publishes it and responds with `FLUSH_SLAVE_TIMEOUT`. The \
-         master counts as one.",
+         master counts as one. `auto` means 1 until a slave has been connected, and 2 from then on, also after a \
+         restart. RocketMQ's default is 1.",
     ),
     setting(
         "enableAutoInSyncReplicas",
@@ -322,6 +323,11 @@ const ROLE: EnumCodec<BrokerRole> = EnumCodec(&[
     (BrokerRole::Slave.name(), BrokerRole::Slave),
 ]);
 const REPLICAS: IntegerCodec<RangeInclusive<usize>> = IntegerCodec(1..=16, "replicas");
+const WANTED: FnCodec<Option<usize>> = FnCodec {
+    expected: "auto or 1 to 16 replicas",
+    read: |text| if text == "auto" { Some(None) } else { SettingCodec::<usize>::read(&REPLICAS, text).ok().map(Some) },
+    show: |replicas| Some(replicas.map_or_else(|| "auto".to_owned(), |replicas| replicas.to_string())),
+};
 const OPTIONAL_PORT: FnCodec<Option<u16>> = FnCodec {
     expected: PORT.0,
     read: |text| text.parse().ok().map(Some),

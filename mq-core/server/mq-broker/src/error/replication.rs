@@ -41,7 +41,8 @@ impl BrokerError {
     pub(crate) fn under_replicated() -> Self {
         Self::new(
             ErrorKind::UnderReplicated,
-            "the message is stored, but on fewer replicas than inSyncReplicas requires",
+            "the message is stored, but on fewer replicas than inSyncReplicas requires; `mq admin cluster status` shows \
+             the slaves, and inSyncReplicas=1 allows a single copy",
         )
     }
 

@@ -3,7 +3,7 @@ use mq_test_support::case_seed;
 use super::*;
 
 const SYNC: ReplicaAckPolicy =
-    ReplicaAckPolicy { waits: true, min_replicas: 1, wanted_replicas: 2, max_lag: Duration::from_millis(1000) };
+    ReplicaAckPolicy { waits: true, min_replicas: 1, wanted_replicas: Some(2), max_lag: Duration::from_millis(1000) };
 
 fn slave(number: u8) -> SocketAddr {
     ([127, 0, 0, number], 1).into()
@@ -13,7 +13,7 @@ fn slave(number: u8) -> SocketAddr {
 /// it is 5 ms. `+a10`: slave a connects and asks for the log from 10. Returns the committed mark, the fully copied one
 /// and the replicas in sync.
 fn play(rules: ReplicaAckPolicy, steps: &str) -> (u64, u64, usize) {
-    let mut in_sync = InSyncTracker::new(rules, LogOffset::ZERO);
+    let mut in_sync = InSyncTracker::new(rules, LogOffset::ZERO, false);
     let (mut durable, mut now) = (0, 0);
     for step in steps.split(' ') {
         let number = || step[1..].parse::<u64>().expect("a number");
@@ -32,6 +32,7 @@ fn play(rules: ReplicaAckPolicy, steps: &str) -> (u64, u64, usize) {
 #[test]
 fn the_log_is_committed_as_far_as_every_slave_that_keeps_up_has_it() {
     let two = ReplicaAckPolicy { min_replicas: 2, ..SYNC };
+    let auto = ReplicaAckPolicy { wanted_replicas: None, ..SYNC };
     for (claim, rules, steps, expected) in [
         ("a master alone commits", SYNC, "d10", (10, 0, 1)),
         ("it waits for a slave in sync", SYNC, "a0 d10", (0, 0, 2)),
@@ -55,6 +56,8 @@ fn the_log_is_committed_as_far_as_every_slave_that_keeps_up_has_it() {
         ("a request for the log commits nothing", two, "d10 +a10 -a", (0, 0, 1)),
         ("nor does it count as a copy", SYNC, "d10 +a10", (10, 0, 1)),
         ("the acknowledgement after it does both", two, "d10 +a10 a10", (10, 10, 2)),
+        ("one copy is enough before the first slave", auto, "d10", (10, 10, 1)),
+        ("but not after it has left", auto, "+a0 d10 a10 -a d20", (20, 10, 1)),
         ("an ASYNC_MASTER waits for nobody", ReplicaAckPolicy { waits: false, ..two }, "a0 d10", (10, 10, 2)),
     ] {
         assert_eq!(play(rules, steps), expected, "{claim}");
@@ -65,9 +68,9 @@ fn the_log_is_committed_as_far_as_every_slave_that_keeps_up_has_it() {
 fn in_random_histories_committed_bytes_are_on_enough_disks_and_all_is_committed_once_the_faults_end() {
     for seed in 0..2_000 {
         let mut random = fastrand::Rng::with_seed(case_seed(seed));
-        let rules =
-            ReplicaAckPolicy { min_replicas: random.usize(1..=3), wanted_replicas: random.usize(1..=3), ..SYNC };
-        let mut in_sync = InSyncTracker::new(rules, LogOffset::ZERO);
+        let (min_replicas, wanted) = (random.usize(1..=3), random.usize(1..=3));
+        let rules = ReplicaAckPolicy { min_replicas, wanted_replicas: Some(wanted), ..SYNC };
+        let mut in_sync = InSyncTracker::new(rules, LogOffset::ZERO, false);
         let (mut durable, mut disks, mut now) = (0, [0, 0], Duration::ZERO);
         for _ in 0..200 {
             let (before, number) = (in_sync.committed(), random.u8(..2));
@@ -85,7 +88,7 @@ fn in_random_histories_committed_bytes_are_on_enough_disks_and_all_is_committed_
             let copies = |mark: LogOffset| disks.iter().chain([&durable]).filter(|disk| **disk >= mark.0).count();
             assert!(in_sync.committed() >= before && in_sync.committed().0.is_multiple_of(10), "seed {seed}");
             assert!(copies(in_sync.committed()) >= rules.min_replicas.max(in_sync.replicas()), "seed {seed}");
-            assert!(copies(in_sync.fully_copied()) >= rules.wanted_replicas, "seed {seed}");
+            assert!(copies(in_sync.fully_copied()) >= wanted, "seed {seed}");
         }
         (0..2).for_each(|number| in_sync.on_ack(slave(number), LogOffset(durable)));
         in_sync.decide(LogOffset(durable), now);

@@ -27,7 +27,9 @@ pub(crate) fn broker(config: &BrokerConfig, address: &str) {
     }
     let (id, port) = (config.replication.broker_id, config.port_for_slaves());
     match config.replication.role {
-        BrokerRole::AsyncMaster if config.replication.wanted_replicas.max(config.replication.min_replicas) > 1 => {
+        BrokerRole::AsyncMaster
+            if config.replication.wanted_replicas.unwrap_or(1).max(config.replication.min_replicas) > 1 =>
+        {
             print_line("role         ASYNC_MASTER: NO SEND WAITS FOR A SLAVE; that needs brokerRole=SYNC_MASTER");
         }
         BrokerRole::AsyncMaster => {}

@@ -30,6 +30,7 @@ mod separate_processes;
 mod slow_peers;
 mod startup_errors;
 mod store;
+mod sync_master;
 mod text_files;
 mod tier;
 mod times;

@@ -126,7 +126,7 @@ impl StandaloneShard {
         let role = match self.machines.len() {
             1 => String::new(),
             _ if machine == self.master => {
-                "brokerRole=SYNC_MASTER\nslaveTimeout=600000\nhaMaxTimeSlaveNotCatchup=600000".into()
+                "brokerRole=SYNC_MASTER\ninSyncReplicas=1\nslaveTimeout=600000\nhaMaxTimeSlaveNotCatchup=600000".into()
             }
             _ => {
                 let master = self.machines[self.master].ports[1].local_addr().unwrap();

@@ -20,7 +20,8 @@ use tokio::net::TcpListener;
 
 use crate::harness::{BrokerEnv, Client, PullBuilder, TestBroker, pulled};
 
-const SYNC: &str = "brokerRole=SYNC_MASTER\nslaveTimeout=600000\n";
+/// It allows a single copy, because tests stop slaves, and a jump of the clock may put a slave out of sync.
+const SYNC: &str = "brokerRole=SYNC_MASTER\nslaveTimeout=600000\ninSyncReplicas=1\n";
 
 /// Starts a master whose port for slaves is the one above its own.
 async fn master(env: &BrokerEnv, settings: &str) -> TestBroker {

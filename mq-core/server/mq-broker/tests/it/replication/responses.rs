@@ -70,7 +70,9 @@ async fn sync_master_responds_and_serves_a_message_once_its_slave_has_all_of_it(
 async fn the_settings_decide_about_sends_once_the_slave_is_gone_or_silent() {
     for is_gone in [true, false] {
         for (settings, code, remarks, visible) in [
-            ("", SUCCESS, ["", ""], 2),
+            ("inSyncReplicas=1", SUCCESS, ["", ""], 2),
+            ("inSyncReplicas=auto", FLUSH_SLAVE_TIMEOUT, ["inSyncReplicas"; 2], 2),
+            ("inSyncReplicas=auto\nenableAutoInSyncReplicas=true", SUCCESS, ["", ""], 2),
             ("inSyncReplicas=2", FLUSH_SLAVE_TIMEOUT, ["inSyncReplicas"; 2], 2),
             ("inSyncReplicas=2\nenableAutoInSyncReplicas=true", SUCCESS, ["", ""], 2),
             (
