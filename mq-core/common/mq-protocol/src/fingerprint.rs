@@ -63,7 +63,7 @@ fn is_system_property(property: &str) -> bool {
         | name::TRANSACTION_PREPARED | name::PRODUCER_GROUP | name::TRANSACTION_ID | name::TRANSACTION_CHECK_TIMES
         | name::TRAN_PREPARED_QUEUE_OFFSET | name::CHECK_IMMUNITY_SECONDS | name::MAX_CHECKS | name::SHARED_ID
         | name::PART | name::FOLLOWERS | name::PARKED_HALF | name::PARKED_REASON | name::PARKED_HISTORY
-        | name::SDK_TRANSACTION | name::SDK_DATABASE | name::MOVED_FROM
+        | name::SDK_TRANSACTION | name::SDK_DATABASE | name::MOVED_FROM | name::SENDER | name::SENDER_USER
         // Delays.
         | name::DELAY | name::TIMER_DELIVER_MS | name::TIMER_DELAY_MS | name::TIMER_DELAY_SEC | name::TIMER_OUT_MS
         | name::TIMER_ENQUEUE_MS | name::TIMER_DEQUEUE_MS | name::TIMER_ROLL_TIMES | "TIMER_DELAY_LEVEL"

@@ -89,6 +89,10 @@ pub mod name {
     pub const CAUSE: &str = "CHECKBACK_CAUSE";
     /// Replaces `transactionCheckMax` for this message.
     pub const MAX_CHECKS: &str = "CHECKBACK_MAX_CHECKS";
+    /// On a half message from a gRPC client: its client id.
+    pub const SENDER: &str = "CHECKBACK_SENDER";
+    /// On a half message from a gRPC client: the user as which that client has authenticated.
+    pub const SENDER_USER: &str = "CHECKBACK_SENDER_USER";
     /// On a parked copy: why the half message was parked.
     pub const PARKED_REASON: &str = "CHECKBACK_PARKED";
     /// On a parked copy: the offset of the half message in the half queue.

@@ -199,6 +199,8 @@ pub enum ParkReason {
     NoVerdict,
     /// For the whole of `fileReservedTime` no check counted: the group had no client with a known checker.
     NoProducer,
+    /// Only clients other than the sender responded with a rollback, which counts as unknown over gRPC.
+    ForeignRollback,
 }
 
 impl ParkReason {
@@ -208,6 +210,7 @@ impl ParkReason {
         match self {
             Self::NoVerdict => "no verdict",
             Self::NoProducer => "no known checker connected",
+            Self::ForeignRollback => "rollback not from the sender",
         }
     }
 }
@@ -217,6 +220,7 @@ impl fmt::Display for ParkReason {
         f.write_str(match self {
             Self::NoVerdict => "no check returned a verdict",
             Self::NoProducer => "no producer with a known checker was connected",
+            Self::ForeignRollback => "only clients other than its sender responded with a rollback",
         })
     }
 }

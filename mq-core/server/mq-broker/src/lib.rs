@@ -53,4 +53,4 @@ pub use service::{
 pub use tables::assignment::MessageRequestModeMap;
 pub use tables::config_file::ConfigSaveError;
 pub use tables::users::read_user_table;
-pub use txn_coordinator::{CheckRequest, Verdict};
+pub use txn_coordinator::{CheckRequest, ProducerIdentity, Verdict};

@@ -21,6 +21,7 @@ use crate::half::{CheckRequest, HalfError, HalfTransactionFields, QUEUE};
 use crate::history::HistoryEventActor;
 use crate::outcomes::TopicTransactionStats;
 use crate::progress::CheckConsumerOffsets;
+use crate::sender::ProducerIdentity;
 use crate::steady_time::MonotonicClock;
 use crate::types::{CheckSendResult, ClientId, HalfOffset, Outcome};
 use crate::verdict_file::VerdictFile;
@@ -263,19 +264,24 @@ impl Coordinator {
     /// record ends the half messages of many transactions. A commit first commits the undecided predecessors of its
     /// messages, and fails if one of them cannot be published.
     pub fn end(&self, requests: &[EndRequest]) -> Vec<Result<EndResponse, EndError>> {
-        self.0.end(requests, &HistoryEventActor::Broker, None)
+        self.0.end(requests, &HistoryEventActor::Broker, None, None)
     }
 
-    /// Decides verdicts that came from `peer`. The history of the transactions names `client`, or else `peer`. A
-    /// verdict only counts if the topics of all its messages pass `check`.
+    /// Decides verdicts that came from `peer`. The history of the transactions names `producer`, or else `peer`. A
+    /// verdict only counts if the topics of all its messages pass `check`. A rollback from `producer` counts as unknown,
+    /// unless the half message has its client id or its user.
     pub fn end_by(
         &self,
         peer: SocketAddr,
-        client: Option<ClientId>,
+        producer: Option<&ProducerIdentity>,
         requests: &[EndRequest],
         check: Option<TopicCheck<'_>>,
     ) -> Vec<Result<EndResponse, EndError>> {
-        self.0.end(requests, &client.map_or(HistoryEventActor::Peer(peer), HistoryEventActor::Client), check)
+        let by = match producer {
+            Some(producer) => HistoryEventActor::Client(producer.client_id.clone()),
+            None => HistoryEventActor::Peer(peer),
+        };
+        self.0.end(requests, &by, producer, check)
     }
 
     /// Does what is due at `now`: appends what is to be parked or closed, and returns the checks to send. A

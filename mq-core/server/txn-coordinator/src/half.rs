@@ -12,6 +12,7 @@ use mq_protocol::{ByteString, sys_flag, topic};
 
 use crate::engine::HalfMetadata;
 use crate::moved_half::first_stored_at;
+use crate::sender::sender_in;
 use crate::txn_properties::{TxnProperties, read_properties};
 use crate::types::{HalfOffset, MessagePartNumber, OrderDigest, TransactionKey, TxnErrorKind};
 
@@ -155,7 +156,7 @@ pub(crate) enum InvalidHalfError {
     Queue,
 }
 
-/// Reads what the engine needs from a half message on disk. The record does not name the client.
+/// Reads what the engine needs from a half message on disk. Only a record from a gRPC client names its sender.
 pub(crate) fn read_half(stored: &StoredMessage) -> Result<HalfMetadata, InvalidHalfError> {
     let message = &stored.message;
     for name in [name::PRODUCER_GROUP, name::UNIQ_KEY, name::REAL_TOPIC, name::REAL_QUEUE_ID] {
@@ -176,7 +177,7 @@ pub(crate) fn read_half(stored: &StoredMessage) -> Result<HalfMetadata, InvalidH
         immunity: txn.immunity,
         check_max: txn.check_max(),
         checks: checks.unwrap_or(0),
-        client: None,
+        client: sender_in(message),
         order_digest: txn.order_digest(topic),
     })
 }
@@ -213,7 +214,7 @@ pub(crate) fn real_message(half: &StoredMessage, followers: usize) -> Option<Rea
             name::PARKED_HALF | name::PARKED_REASON | name::PARKED_HISTORY => {}
             // These control one transaction. Frameworks copy the properties of a consumed message to the next one.
             name::SHARED_ID | name::PART | name::MAX_CHECKS | name::SDK_DATABASE => {}
-            name::ORDER_AFTER | name::ORDER_HOME => {}
+            name::ORDER_AFTER | name::ORDER_HOME | name::SENDER | name::SENDER_USER => {}
             name::ORDER_KEY => order_key = order_key.or(Some(value)),
             name::SHARDING_KEY => sharding_key = Some(value),
             name::DELAY_FROM_COMMIT_MS if delay_ms.is_some() => {}

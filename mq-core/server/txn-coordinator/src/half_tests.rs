@@ -122,6 +122,15 @@ fn the_real_message_is_what_the_client_sent_marked_as_committed() {
 }
 
 #[test]
+fn sender_changes_neither_the_transaction_nor_the_real_message() {
+    let (plain, plain_fields) = make_half(with(&[])).unwrap();
+    let (named, fields) = make_half(with(&[("CHECKBACK_SENDER", "a"), ("CHECKBACK_SENDER_USER", "b")])).unwrap();
+    assert_eq!(fields, plain_fields);
+    let published = |half| real_message(&stored(half), 0).unwrap().message.properties;
+    assert_eq!(published(named), published(plain));
+}
+
+#[test]
 fn a_parked_copy_can_be_found_and_resumed() {
     let half = stored(make_half(with(&[])).unwrap().0);
     let copy = parked_copy(&half, 15, None, &[]);
@@ -205,4 +214,12 @@ fn parked_copy_truncates_its_history_when_it_does_not_fit() {
 fn forwarded_timer_has_the_same_key_after_a_restart() {
     let (half, fields) = make_half(with(&[("CHECKBACK_DELAY_MS", "5"), ("CHECKBACK_WAITED_MS", "5")])).unwrap();
     assert_eq!(transaction_in(&half), Some(fields.transaction));
+}
+
+#[test]
+fn producer_may_not_roll_back_a_half_message_that_names_no_sender() {
+    let half = make_half(with(&[])).unwrap().0;
+    for user in [None, Some("billing".into())] {
+        assert!(!crate::ProducerIdentity { client_id: "a".into(), user }.may_roll_back(&half));
+    }
 }

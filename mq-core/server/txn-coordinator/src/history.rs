@@ -2,7 +2,7 @@
 //! the last events of the whole broker. A transaction that ends without a check has no history. When a half message is
 //! parked, its history is written to the copy.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::iter;
 use std::net::SocketAddr;
 
@@ -53,6 +53,8 @@ pub(crate) struct TransactionHistory {
     first: u64,
     /// The number of each half message's last event.
     last: HashMap<HalfOffset, u64>,
+    /// The half messages in `last` for which a rollback has counted as unknown.
+    foreign_rollbacks: HashSet<HalfOffset>,
 }
 
 impl TransactionHistory {
@@ -62,11 +64,21 @@ impl TransactionHistory {
         {
             if self.last.get(&oldest.half) == Some(&self.first) {
                 self.last.remove(&oldest.half);
+                self.foreign_rollbacks.remove(&oldest.half);
             }
             self.first += 1;
         }
         let before = self.last.insert(half, self.first + self.events.len() as u64);
         self.events.push_back(HistoryEvent { at, half, kind, by, before });
+    }
+
+    /// Notes that the event just recorded was a rollback from a client other than the sender.
+    pub(crate) fn note_foreign_rollback(&mut self, half: HalfOffset) {
+        self.foreign_rollbacks.insert(half);
+    }
+
+    pub(crate) fn has_foreign_rollback(&self, half_messages: &[HalfOffset]) -> bool {
+        half_messages.iter().any(|half| self.foreign_rollbacks.contains(half))
     }
 
     pub(crate) fn is_published_by_successor(&self, half: HalfOffset) -> bool {

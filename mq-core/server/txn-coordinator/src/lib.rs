@@ -26,6 +26,7 @@ mod quarantine;
 mod recovery;
 mod renewal;
 mod replay;
+mod sender;
 mod steady_time;
 mod tick;
 mod txn_properties;
@@ -47,6 +48,7 @@ pub use parked_actions::{ParkedActionError, ResumeResult};
 pub use parked_copy::ResumeError;
 pub use progress::CheckConsumerOffsets;
 pub use quarantine::QuarantinedHalf;
+pub use sender::{ProducerIdentity, sender_name};
 pub use types::{
     CheckSendResult, ClientId, HalfOffset, HalfOffsets, MessagePartNumber, NotLeader, OrderDigest, Outcome, ParkReason,
     RecordPosition, TransactionKey, TxnErrorKind, Verdict, VerdictRejection,

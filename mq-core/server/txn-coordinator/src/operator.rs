@@ -62,8 +62,8 @@ pub struct HalfSummary {
     pub keys: String,
     pub stored_at: UnixMillis,
     pub born_at: UnixMillis,
-    /// The client that sent it. The broker remembers it while the half message is open, until a restart. The copy of a
-    /// parked half message has it for good.
+    /// The client that sent it. The broker remembers it while the half message is open, and a remoting client only until
+    /// a restart. The copy of a parked half message has it for good.
     pub client: Option<String>,
     /// The address that it came from.
     pub born_host: String,
@@ -312,7 +312,8 @@ impl Coordinator {
             transaction_id: property(name::UNIQ_KEY),
             verdict,
         };
-        let ended = self.0.end(std::slice::from_ref(&request), &HistoryEventActor::Operator(by.into()), None).remove(0);
+        let operator = HistoryEventActor::Operator(by.into());
+        let ended = self.0.end(std::slice::from_ref(&request), &operator, None, None).remove(0);
         let EndRequest { producer_group, transaction_id, .. } = request;
         let effect = ended.as_ref().map_or_else(|error| format!("rejected: {error}"), |ended| ended.effect.to_string());
         tracing::warn!(

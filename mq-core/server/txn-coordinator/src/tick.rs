@@ -84,6 +84,7 @@ impl CoordinatorInner {
         now: UnixMillis,
     ) -> Option<AppendPlan> {
         let mut messages = TransactionMessages::new();
+        let reason = if state.history.has_foreign_rollback(&ends) { ParkReason::ForeignRollback } else { reason };
         let entries = state.history.entries_for(&ends);
         let client = ends.first().and_then(|half| state.engine.pending_of(*half)?.client);
         for half in copies {

@@ -18,6 +18,7 @@ use crate::history::HistoryEventActor;
 use crate::moved_half::{first_place, first_stored_at};
 use crate::plan::{self, AppendPlan, TransactionMessages, TransactionTopics};
 use crate::recovery::log_offset_of;
+use crate::sender::ProducerIdentity;
 use crate::types::{HalfOffset, HalfOffsets, Outcome, Verdict, VerdictRejection};
 
 /// The decision about one verdict.
@@ -44,6 +45,7 @@ impl CoordinatorInner {
         &self,
         requests: &[EndRequest],
         by: &HistoryEventActor,
+        producer: Option<&ProducerIdentity>,
         check: Option<TopicCheck<'_>>,
     ) -> Vec<Result<EndResponse, EndError>> {
         // Read the half messages before taking the lock, because they may have to come from the disk.
@@ -65,6 +67,8 @@ impl CoordinatorInner {
                 let record = state.unsaved_state.moved.read(&self.store, request.half);
                 found = record.map(|record| record.ok_or(VerdictRejection::NoSuchHalf));
             }
+            let unknown = foreign_rollback_as_unknown(request, &found, producer);
+            let request = unknown.as_ref().unwrap_or(request);
             let has_history = state.engine.was_checked(request.half);
             let decision = found.map_err(EndError::from).and_then(|found| {
                 let mut decision = self.decide(&mut state, request, &found, check, now)?;
@@ -92,6 +96,9 @@ impl CoordinatorInner {
                 event(request.verdict, &decision, has_history || matches!(by, HistoryEventActor::Operator(_)))
             {
                 state.history.record(now, request.half, what, by.clone());
+                if unknown.is_some() {
+                    state.history.note_foreign_rollback(request.half);
+                }
             }
             responses.push(decision.map(|decision| match decision {
                 EndTransactionAction::Respond(ended) => ended,
@@ -306,6 +313,17 @@ impl CoordinatorInner {
             }),
         }
     }
+}
+
+/// Returns the request that replaces a rollback which `producer` may not give.
+fn foreign_rollback_as_unknown(
+    request: &EndRequest,
+    found: &Result<HalfLookupResult, ReadError>,
+    producer: Option<&ProducerIdentity>,
+) -> Option<EndRequest> {
+    let (Some(producer), Ok(Ok(half))) = (producer, found) else { return None };
+    let is_foreign = request.verdict == Verdict::Rollback && !producer.may_roll_back(&half.message);
+    is_foreign.then(|| EndRequest { verdict: Verdict::Unknown, ..request.clone() })
 }
 
 /// Returns the event for the history. The first verdict of a transaction without a history has none.

@@ -64,12 +64,12 @@ pub(crate) struct RegisteredClient {
 }
 
 impl RegisteredClient {
-    /// Returns the name by which a transaction remembers its sender. It has the user, because anybody can copy an id.
     fn sender_id(&self) -> String {
-        match self.connection.principal() {
-            user @ Principal::User(_) => format!("{} as {user}", self.id),
-            Principal::Anonymous | Principal::Node => self.id.clone(),
-        }
+        let user = match self.connection.principal() {
+            Principal::User(name) => Some(&**name),
+            Principal::Anonymous | Principal::Node => None,
+        };
+        txn_coordinator::sender_name(&self.id, user)
     }
 
     fn is_expired(&self, now: Duration) -> bool {

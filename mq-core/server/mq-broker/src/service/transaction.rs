@@ -3,7 +3,7 @@
 use mq_protocol::ByteString;
 use mq_protocol::ids::{LogOffset, QueueOffset};
 use smallvec::SmallVec;
-use txn_coordinator::{ClientId, EndError, EndRequest, EndResponse, TopicCheck, Verdict, VerdictRejection};
+use txn_coordinator::{EndError, EndRequest, EndResponse, ProducerIdentity, TopicCheck, Verdict, VerdictRejection};
 
 use super::read_rules::is_far_behind;
 use super::{Completion, CompletionResult, Operation, Service};
@@ -16,8 +16,9 @@ use crate::peers::connection::Connection;
 /// set, such as `topic` or `unique_key`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerdictRequest {
-    /// Identifies the producer in the transaction's history. `None`: the connection's address is used.
-    pub client_id: Option<ClientId>,
+    /// A producer without a producer group. Its rollback of another's half message counts as unknown. `None`: the
+    /// producer is a member of `producer_group`, and the transaction's history names the connection's address.
+    pub producer: Option<ProducerIdentity>,
     pub producer_group: ByteString,
     pub topic: Option<ByteString>,
     pub unique_key: Option<ByteString>,
@@ -33,14 +34,14 @@ pub struct VerdictRequest {
 
 /// The verdicts of one read, in their order. `R` is what the caller needs to respond to one of them.
 pub(crate) struct VerdictBatch<R> {
-    client_id: Option<ClientId>,
+    producer: Option<ProducerIdentity>,
     verdicts: SmallVec<[EndRequest; 1]>,
     requests: Vec<R>,
 }
 
 impl<R> Default for VerdictBatch<R> {
     fn default() -> Self {
-        Self { client_id: None, verdicts: SmallVec::new(), requests: Vec::new() }
+        Self { producer: None, verdicts: SmallVec::new(), requests: Vec::new() }
     }
 }
 
@@ -86,14 +87,14 @@ impl Service {
             from.on_check_response();
         }
         mq_store::failpoint("end-parsed");
-        let client_id = verdict.client_id.take();
+        let producer = verdict.producer.take();
         let in_outage = verdict.verdict == Verdict::Unknown && verdict.is_store_unavailable;
         if let Some((_, at)) = verdict.position
             && !in_outage
             && !is_far_behind(&broker.log, at)
             && broker.log.store.is_record_verified(at)
         {
-            batch.client_id = client_id;
+            batch.producer = producer;
             batch.verdicts.push(locate(broker, verdict)?);
             batch.requests.push(request);
             return Ok(None);
@@ -101,7 +102,7 @@ impl Service {
         let from = from.clone();
         Ok(Some(Completion::blocking(broker, move |broker| {
             let end = locate(broker, verdict)?;
-            let ended = decide(broker, &from, client_id, std::slice::from_ref(&end)).remove(0);
+            let ended = decide(broker, &from, producer.as_ref(), std::slice::from_ref(&end)).remove(0);
             if in_outage {
                 with_topic_check(broker, &from, |check| broker.transactions.restart_checks(&end, check));
             }
@@ -118,7 +119,7 @@ impl Service {
         batch: &mut VerdictBatch<R>,
         mut each: impl FnMut(R, CompletionResult<()>),
     ) {
-        let ended = decide(&self.broker, from, batch.client_id.take(), &batch.verdicts);
+        let ended = decide(&self.broker, from, batch.producer.take().as_ref(), &batch.verdicts);
         for (request, ended) in batch.requests.drain(..).zip(ended) {
             each(request, outcome(&self.broker.log, ended));
         }
@@ -147,10 +148,10 @@ fn locate(broker: &Broker, request: VerdictRequest) -> Result<EndRequest, Broker
 fn decide(
     broker: &Broker,
     from: &Connection,
-    client_id: Option<ClientId>,
+    producer: Option<&ProducerIdentity>,
     verdicts: &[EndRequest],
 ) -> Vec<Result<EndResponse, EndError>> {
-    with_topic_check(broker, from, |check| broker.transactions.end_by(from.peer(), client_id, verdicts, check))
+    with_topic_check(broker, from, |check| broker.transactions.end_by(from.peer(), producer, verdicts, check))
 }
 
 /// Gives `end` the check that the caller may publish to a topic. The coordinator applies it to the real topics of a

@@ -458,7 +458,7 @@ async fn copied_key_in_another_topic_does_not_hide_a_half_message() {
     let service = broker.node.acquire().await.service();
     let from = service.connect(broker.address);
     let verdict = VerdictRequest {
-        client_id: None,
+        producer: None,
         producer_group: "producers".into(),
         topic: Some("alice-orders".into()),
         unique_key: Some("key".into()),

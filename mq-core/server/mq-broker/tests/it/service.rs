@@ -84,7 +84,7 @@ impl ServiceClient {
 
     pub(crate) async fn end(&self, half: &SendReceipt, verdict: i32) -> Result<(), BrokerError> {
         let request = VerdictRequest {
-            client_id: Some("p".into()),
+            producer: None,
             producer_group: "producers".into(),
             topic: Some(TOPIC.into()),
             unique_key: half.unique_key.clone(),

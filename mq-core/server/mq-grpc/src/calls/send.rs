@@ -30,6 +30,7 @@ pub(crate) async fn send_message(
     let placement = owned_placement(call, &topic.topic_name, &request.messages).await?;
     let destination = Destination {
         topic: &topic,
+        sender: &call.session.producer,
         placement: placement.as_deref(),
         default_queue: fastrand::u32(0..topic.write_queue_nums.max(1)),
         max_body_bytes: service.config().max_message_bytes,

@@ -25,7 +25,8 @@ pub(crate) async fn end_transaction(
     })?;
     let topic = ByteString::from(name);
     let verdict = VerdictRequest {
-        client_id: Some(call.session.client_id().into()),
+        // Some clients do not say which verdicts respond to a check, so every rollback has to come from the sender.
+        producer: Some(call.session.producer.clone()),
         producer_group: topic.clone(),
         topic: Some(topic),
         position: id.location.map(|half| half.position),

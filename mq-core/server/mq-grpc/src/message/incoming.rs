@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mq_broker::{SendProperties, SendRequest};
+use mq_broker::{ProducerIdentity, SendProperties, SendRequest};
 use mq_grpc_api::time::{from_proto_duration, to_unix_millis};
 use mq_grpc_api::v2::{self, Code, Encoding, MessageType};
 use mq_protocol::ByteString;
@@ -49,6 +49,7 @@ impl IncomingMessage {
 /// What the messages of one call have in common.
 pub(crate) struct Destination<'t> {
     pub(crate) topic: &'t TopicConfig,
+    pub(crate) sender: &'t ProducerIdentity,
     /// `None`: no message has a message group or a lite topic.
     pub(crate) placement: Option<&'t KeyPlacement>,
     /// The queue for messages that do not choose one. They share it, and so keep their order.
@@ -69,7 +70,7 @@ impl Destination<'_> {
                 message_type: valid.message_type,
                 queue_id: queue_of(valid.system, self.topic, self.placement).unwrap_or(QueueId(self.default_queue)),
                 born_timestamp: valid.system.born_timestamp.map_or(self.now, |born| UnixMillis(to_unix_millis(born))),
-                properties: encode_properties(&self.topic.topic_name, &valid).into(),
+                properties: encode_properties(&self.topic.topic_name, self.sender, &valid).into(),
                 body: match valid.system.body_encoding() {
                     Encoding::Gzip => self.inflate(&message.body, &mut inflated_bytes)?,
                     Encoding::Identity | Encoding::Unspecified => message.body,
@@ -96,7 +97,7 @@ impl Destination<'_> {
     }
 }
 
-fn encode_properties(topic: &str, message: &ValidMessage<'_>) -> String {
+fn encode_properties(topic: &str, sender: &ProducerIdentity, message: &ValidMessage<'_>) -> String {
     let ValidMessage { system, user_properties, .. } = message;
     let is_half = message.message_type == MessageType::Transaction;
     let separators = 2 * user_properties.len() + system.keys.len();
@@ -132,6 +133,9 @@ fn encode_properties(topic: &str, message: &ValidMessage<'_>) -> String {
     for (name, value) in *user_properties {
         push(name, value);
     }
+    if is_half {
+        sender.add_as_sender(&mut text);
+    }
     text
 }
 
@@ -162,6 +166,7 @@ mod tests {
         let placement = KeyPlacement::parse(1, "a:8");
         Destination {
             topic: &topic,
+            sender: &ProducerIdentity { client_id: "p".into(), user: None },
             placement: placement.as_ref(),
             default_queue: DEFAULT_QUEUE,
             max_body_bytes: MAX_BODY_BYTES,
@@ -192,7 +197,7 @@ mod tests {
             (|m| system(m).lite_topic = Some("order-1".into()), "__LITE_TOPIC=order-1;", 3),
             (|m| system(m).delivery_timestamp = Some(from_unix_millis(7001)), "TIMER_DELIVER_MS=7001;", DEFAULT_QUEUE),
             (|m| system(m).priority = Some(0), "_SYS_MSG_PRIORITY_=0;", 0),
-            (half, "TRAN_MSG=true;PGROUP=T;CHECK_IMMUNITY_TIME_IN_SECONDS=2;", DEFAULT_QUEUE),
+            (half, "TRAN_MSG=true;PGROUP=T;CHECK_IMMUNITY_TIME_IN_SECONDS=2;CHECKBACK_SENDER=p;", DEFAULT_QUEUE),
         ];
         for (change, expected, queue) in cases {
             let IncomingMessage { properties, queue_id, .. } = convert(vec![message(change)]).unwrap().remove(0);

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mq_auth::Principal;
-use mq_broker::{CheckScope, Connection};
+use mq_broker::{CheckScope, Connection, ProducerIdentity};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
@@ -44,6 +44,7 @@ pub(crate) struct SessionKey {
 pub(crate) struct Session {
     key: SessionKey,
     connection: Connection,
+    pub(crate) producer: ProducerIdentity,
     pub(crate) in_flight: InFlightMessages,
     last_call: Mutex<LastCall>,
     membership: Mutex<Membership>,
@@ -79,9 +80,14 @@ pub(crate) struct StreamState {
 impl Session {
     fn new(caller: &Caller, connection: Connection, slot: OwnedSemaphorePermit, now: Duration) -> Self {
         connection.set_check_scope(CheckScope::Unreachable);
+        let user = match &caller.key.principal {
+            Principal::User(name) => Some(name.clone()),
+            Principal::Anonymous | Principal::Node => None,
+        };
         Self {
             key: caller.key.clone(),
             connection,
+            producer: ProducerIdentity { client_id: caller.key.client_id.as_str().into(), user },
             in_flight: InFlightMessages::default(),
             last_call: Mutex::new(LastCall { at: now, peer: Arc::downgrade(&caller.peer) }),
             membership: Mutex::new(Membership::new(caller.library)),

@@ -108,7 +108,7 @@ fn users() -> UserTable {
     users
 }
 
-fn client(channel: &Channel, user: &str, client_id: &str) -> Client {
+pub(crate) fn client(channel: &Channel, user: &str, client_id: &str) -> Client {
     Client::new(channel.with_client_id(client_id).unwrap().with_credentials(Credentials::new(user, SECRET)))
 }
 

@@ -3,18 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mq_auth::{Action, UserTable, UserType};
 use mq_client::{CheckResponse, Producer, TransactionCheck, Verdict};
 use mq_grpc_api::time::to_unix_millis;
 use mq_grpc_api::v2::TransactionResolution::{Commit, Rollback, Unspecified};
 use mq_grpc_api::v2::telemetry_command::Command;
 use mq_grpc_api::v2::{self, Code, MessageType, TransactionResolution};
 use mq_protocol::body::{TxnDetails, TxnSelector, TxnState};
-use mq_protocol::transaction::TxnEventKind;
+use mq_protocol::transaction::{ParkReason, TxnEventKind};
 use mq_store::ManualClock;
 use mq_test_support::{eventually, matching};
 
 use crate::consumer::GROUP;
 use crate::fixture::{Client, Cluster, START, Telemetry, code, producer_settings, resource};
+use crate::replica_group::ReplicaGroup;
+use crate::security::{Certificate, SECRET, client};
 use crate::send::{message, send, send_one, visible};
 
 const TOPIC: &str = "payments";
@@ -220,6 +223,77 @@ async fn checks_of_a_new_producer_count_once_it_has_responded() {
     assert_eq!(details(&cluster, 5).await.half.checks, Some(0));
     next_check(&clock, &mut stream).await;
     assert_eq!(details(&cluster, 6).await.half.checks, Some(1));
+}
+
+#[tokio::test]
+async fn half_message_is_parked_when_only_another_client_rolls_it_back() {
+    let (cluster, clock) = start(1).await;
+    let id = send_half(&mut cluster.client("billing").await, "A").await;
+    let mut shipping = cluster.client("shipping").await;
+    let mut stream = shipping.start(producer_settings(&[TOPIC])).await;
+    // Its own transaction shows that it has a checker.
+    let own = send_half(&mut shipping, "B").await;
+    assert_eq!(end(&mut shipping, &own, Commit).await, Code::Ok);
+    assert_eq!(next_check(&clock, &mut stream).await.transaction_id, id);
+    details(&cluster, 1).await;
+    assert_eq!(end(&mut shipping, &id, Rollback).await, Code::Ok);
+    let half = eventually("the half message is parked", async || {
+        clock.advance(CHECK_INTERVAL);
+        matching(details(&cluster, 0).await.half, |half| half.reason.is_some())
+    })
+    .await;
+    assert_eq!((half.state, half.reason.as_deref()), (TxnState::Parked, Some(ParkReason::ForeignRollback.name())));
+}
+
+#[tokio::test]
+async fn sender_gets_the_first_check_after_a_restart() {
+    let (mut cluster, clock) = start(15).await;
+    let id = send_half(&mut cluster.client("billing").await, "A").await;
+    cluster.restart().await;
+    let mut shipping = cluster.client("shipping").await;
+    let _shipping_stream = shipping.start(producer_settings(&[TOPIC])).await;
+    let own = send_half(&mut shipping, "B").await;
+    assert_eq!(end(&mut shipping, &own, Commit).await, Code::Ok);
+    let mut billing = cluster.client("billing").await;
+    let mut stream = billing.start(producer_settings(&[TOPIC])).await;
+    assert_eq!(next_check(&clock, &mut stream).await.transaction_id, id);
+}
+
+#[tokio::test]
+async fn rollback_counts_only_from_the_senders_user_also_after_a_restart() {
+    let mut users = UserTable::default();
+    for name in ["billing", "shipping"] {
+        users.add_user(name, SECRET, UserType::Normal).unwrap();
+        users.allow(name, &format!("Topic:{TOPIC}"), &[Action::Pub]).unwrap();
+    }
+    let certificate = Certificate::new();
+    let (mut cluster, _) = certificate.start_broker(&users).await;
+    cluster.create_topic(TOPIC, 4, "MIXED").await;
+    let mut sender = client(&certificate.channel(&cluster.address).await, "billing", "crashed");
+    let ids = [send_half(&mut sender, "A").await, send_half(&mut sender, "B").await];
+    drop(sender);
+    cluster.restart().await;
+    let channel = certificate.channel(&cluster.address).await;
+    for (id, (user, commit)) in ids.iter().zip([("billing", Code::Forbidden), ("shipping", Code::Ok)]) {
+        let mut other = client(&channel, user, "other");
+        assert_eq!(end(&mut other, id, Rollback).await, Code::Ok, "{user}");
+        assert_eq!(end(&mut other, id, Commit).await, commit, "{user}");
+    }
+}
+
+#[tokio::test]
+async fn rollback_through_a_slave_counts_only_from_the_sender_at_the_next_master() {
+    let group = ReplicaGroup::start().await;
+    let [successor, slave] = &group.slaves;
+    let mut sender = slave.client("billing").await;
+    let _stream = sender.start(producer_settings(&[TOPIC])).await;
+    let ids = [send_half(&mut sender, "A").await, send_half(&mut sender, "B").await];
+    group.transfer(successor).await;
+    for (id, (name, commit)) in ids.iter().zip([("billing", Code::Forbidden), ("shipping", Code::Ok)]) {
+        let mut producer = slave.client(name).await;
+        eventually("the new master responds", async || end(&mut producer, id, Rollback).await == Code::Ok).await;
+        assert_eq!(end(&mut producer, id, Commit).await, commit, "{name}");
+    }
 }
 
 #[tokio::test]

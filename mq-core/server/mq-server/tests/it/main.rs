@@ -17,6 +17,7 @@ mod doctor;
 mod explain;
 mod file_modes;
 mod grpc;
+mod grpc_rollback;
 mod inboxes;
 mod json_output;
 mod messages;

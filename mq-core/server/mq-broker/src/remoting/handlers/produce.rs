@@ -46,7 +46,7 @@ pub(crate) fn add_verdict(
     let header: EndTransaction = request.header()?;
     let bits = header.commit_or_rollback;
     let verdict = VerdictRequest {
-        client_id: None,
+        producer: None,
         producer_group: header.producer_group,
         // Remoting clients do not name the topic reliably.
         topic: None,

@@ -35,6 +35,7 @@ export function inChinese(kind: Api["TxnEventKind"]): string {
     case "publishedBySuccessor":
       return `随后继消息（${position(kind.successor)}）的提交而发布`;
     case "parked":
+      if (kind.reason === "foreignRollback") return "已挂起：只有发送方以外的客户端要求回滚";
       return kind.reason === "noVerdict" ? "已挂起：回查均未得到结果" : "已挂起：没有能处理回查的生产者在线";
     case "resumed":
       return "恢复了回查";
