@@ -11,6 +11,7 @@ use mq_protocol::topic;
 use super::access::list_filter;
 use super::catalog::{self, GroupDefinition};
 use super::completion::ready;
+use super::read_rules::check_topic_name;
 use super::{Completion, Operation, PendingResult, Service};
 use crate::broker::{Broker, MetadataTables, PeerRegistries, Settings, Target};
 use crate::error::{BrokerError, ErrorKind};
@@ -28,6 +29,8 @@ impl Service {
     ) -> PendingResult<'_, QueueAssignments> {
         self.begin(from, Operation::QueryAssignment, [Target::GroupAndTopic(&query.consumer_group, &query.topic)]).run(
             |broker| {
+                // The cache of routes also keeps the names of unknown topics.
+                check_topic_name(&broker.metadata.topics, &query.topic)?;
                 let broker = broker.clone();
                 Ok(Completion::from_future(async move {
                     let mode = mode_of(&broker.settings, &broker.metadata, &query);

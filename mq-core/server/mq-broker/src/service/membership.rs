@@ -12,6 +12,7 @@ use mq_store::Clock;
 use super::assignment::mixed_group_warning;
 use super::completion::ready;
 use super::pull_rules::check_filter_enabled;
+use super::read_rules::check_topic_name;
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::broker::{MetadataTables, PeerRegistries, Target};
 use crate::config::BrokerConfig;
@@ -162,6 +163,7 @@ fn register(
     let mut is_known = groups.iter().map(Result::is_ok);
     data.consumer_data_set.retain(|_| is_known.next().unwrap_or(false));
     let unknown = groups.into_iter().find_map(Result::err);
+    drop_invalid_topics(&metadata.topics, &mut data);
     let known_before = peers.clients.knows_subscriptions(from.id(), &data);
     let heartbeat = Heartbeat { connection: from, language, version, grpc_version, data: &data, now: clock.uptime() };
     let changed = peers.clients.heartbeat(&heartbeat)?;
@@ -185,6 +187,16 @@ fn register(
         subscription_changed: Some(!light),
         capabilities: Some(ByteString::from_static(CAPABILITIES)),
     })
+}
+
+/// Removes the names that no topic can have. Rejecting the heartbeat would also stop the client's other subscriptions.
+fn drop_invalid_topics(topics: &TopicTable, data: &mut HeartbeatData) {
+    for consumer in &mut data.consumer_data_set {
+        consumer.subscription_data_set.retain(|subscribed| check_topic_name(topics, &subscribed.topic).is_ok());
+    }
+    for producer in &mut data.producer_data_set {
+        producer.checkback_topics.retain(|name| check_topic_name(topics, name).is_ok());
+    }
 }
 
 fn check_owner(batch: &LockBatchRequestBody) -> Result<(), BrokerError> {

@@ -16,6 +16,7 @@ use crate::error::BrokerError;
 use crate::limits::MAX_EXPRESSION_BYTES;
 use crate::tables::groups::ConsumeStart;
 use crate::tables::offsets::OffsetTable;
+use crate::tables::topics::TopicTable;
 
 /// A read that waits for a drained broker is tried again after this time.
 const PREDECESSOR_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -43,6 +44,9 @@ pub(crate) fn admit_read(broker: &Broker, group: &str, topic: &str) -> Result<Gr
         {
             return Err(BrokerError::group_may_not_broadcast(group));
         }
+    } else {
+        // A group may pull before it exists, and its name then becomes a label of the metrics.
+        topic::check_group(group)?;
     }
     if configs.topic.as_ref().is_ok_and(|config| !perm::readable(config.perm)) {
         return Err(BrokerError::not_readable(topic));
@@ -52,6 +56,15 @@ pub(crate) fn admit_read(broker: &Broker, group: &str, topic: &str) -> Result<Gr
     } else {
         Err(BrokerError::group_may_not_read(group, topic))
     }
+}
+
+/// Fails if no topic can have this name. Call it before a table keeps the name of a topic that need not exist. The
+/// broker's own topics may have names that no client could give to one.
+pub(super) fn check_topic_name(topics: &TopicTable, name: &str) -> Result<(), BrokerError> {
+    if topics.get(name).is_none() {
+        topic::check_topic(name)?;
+    }
+    Ok(())
 }
 
 /// Holds an ordered read while a drained broker may have earlier messages of the same keys for this group. The error

@@ -74,6 +74,8 @@ fn append_copy(
 ) -> CompletionResult<()> {
     let mut properties = stored.message.parsed_properties();
     let origin = properties.get(name::RETRY_TOPIC).unwrap_or(&stored.message.topic).clone();
+    // A producer can set that property to any text.
+    let counted_topic = if topic::check_topic(&origin).is_ok() { origin.clone() } else { stored.message.topic.clone() };
     properties.set(name::RETRY_TOPIC, origin.clone());
     if properties.get(name::ORIGIN_MESSAGE_ID).is_none() {
         properties.set(name::ORIGIN_MESSAGE_ID, offset_id(stored.message.store_host, stored.log_offset));
@@ -108,7 +110,7 @@ fn append_copy(
         }
     };
     let end = append_delivery(broker, Some(from), copy.body.len(), &[copy], None)?;
-    broker.metrics.stats.sent_back(&request.group, &origin, &*broker.clock);
+    broker.metrics.stats.sent_back(&request.group, &counted_topic, &*broker.clock);
     Ok(Completion::appended(&broker.log, end, ()))
 }
 

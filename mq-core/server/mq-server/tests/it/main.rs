@@ -19,6 +19,7 @@ mod file_modes;
 mod grpc;
 mod grpc_rollback;
 mod inboxes;
+mod invalid_names;
 mod json_output;
 mod messages;
 mod metrics;

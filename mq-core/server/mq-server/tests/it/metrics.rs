@@ -8,7 +8,7 @@ use mq_test_support::eventually_blocking;
 use crate::process::{MqProcess, TIMEOUT};
 use crate::wire::WireClient;
 
-fn get(address: SocketAddr, path: &str) -> String {
+pub(crate) fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream.set_read_timeout(Some(TIMEOUT)).expect("set");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("sent");
@@ -18,7 +18,7 @@ fn get(address: SocketAddr, path: &str) -> String {
 }
 
 /// Starts a broker with metrics, and returns it with the address of its metrics port.
-fn start_with_metrics(directory: &std::path::Path) -> (MqProcess, SocketAddr) {
+pub(crate) fn start_with_metrics(directory: &std::path::Path) -> (MqProcess, SocketAddr) {
     let conf = directory.join("broker.conf");
     std::fs::write(&conf, "metricsExporterType=PROM\nmetricsPromExporterPort=0\n").expect("written");
     let mq = MqProcess::up(&directory.join("store"), &["-c", conf.to_str().expect("plain")]);
