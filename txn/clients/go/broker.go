@@ -44,8 +44,8 @@ func (Secret) MarshalText() ([]byte, error) { return []byte(maskedSecret), nil }
 
 func (b *Broker) applyDefaults() error {
 	b.Address = cmp.Or(b.Address, os.Getenv("CHECKBACK_BROKER"), "127.0.0.1:8081")
-	b.AccessKey = cmp.Or(b.AccessKey, os.Getenv("MQ_ACCESS_KEY"))
-	b.SecretKey = cmp.Or(b.SecretKey, Secret(os.Getenv("MQ_SECRET_KEY")))
+	b.AccessKey = cmp.Or(b.AccessKey, credential("MQ_ACCESS_KEY"))
+	b.SecretKey = cmp.Or(b.SecretKey, Secret(credential("MQ_SECRET_KEY")))
 	if file := os.Getenv("MQ_CA_FILE"); b.TLS == nil && file != "" {
 		certificates, err := os.ReadFile(file)
 		if err != nil {
@@ -57,6 +57,11 @@ func (b *Broker) applyDefaults() error {
 		}
 	}
 	return nil
+}
+
+// credential returns a variable without the byte order mark and the line break that it has if it holds a whole file.
+func credential(variable string) string {
+	return strings.Trim(os.Getenv(variable), "\ufeff\r\n")
 }
 
 // validate rejects incomplete or insecure settings, and returns the parsed addresses.

@@ -25,6 +25,8 @@ impl ConfiguredDatabase {
     /// Fails if the URL is malformed, has a security option that the driver would ignore, or needs a driver that is not compiled.
     /// No error quotes the URL.
     pub fn new(url: &str, schema: Option<&str>, options: RelayDatabaseOptions) -> Result<Self> {
+        // A variable that holds a whole file ends with its line break.
+        let url = url.trim_end_matches(['\r', '\n']);
         Ok(Self { hosts: HostPool::new(url, schema)?, options, location: location(url) })
     }
 

@@ -17,6 +17,9 @@ const KEY_FILE: &str = "MQ_KEY_FILE";
 const NODE_NAME: &str = "MQ_NODE_NAME";
 const ALLOW_PLAINTEXT: &str = "MQ_ALLOW_PLAINTEXT";
 
+/// The byte order mark and the line break that a variable has if it holds a whole file.
+const FILE_FRAMING: [char; 3] = ['\u{feff}', '\r', '\n'];
+
 /// Each variable, and another one that must be set with it.
 const REQUIRED_WITH: [(&str, &str); 6] = [
     (SECRET_KEY, ACCESS_KEY),
@@ -69,7 +72,7 @@ impl SecurityOptions {
     pub const VARIABLES: [&str; 8] =
         [ACCESS_KEY, SECRET_KEY, SECRET_KEY_FILE, CA_FILE, CERT_FILE, KEY_FILE, NODE_NAME, ALLOW_PLAINTEXT];
 
-    /// Reads the options from the environment. A variable that is empty counts as not set.
+    /// Reads the options from the environment. A variable that is empty counts as not set, and a line break at its end is ignored.
     ///
     /// | variable | meaning |
     /// |---|---|
@@ -93,7 +96,10 @@ impl SecurityOptions {
     ///
     /// Fails as [`from_env`](Self::from_env) does.
     pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Result<Self, SecurityError> {
-        let variable = |name: &str| lookup(name).filter(|value| !value.is_empty());
+        let variable = |name: &str| {
+            let value = lookup(name)?;
+            Some(value.trim_matches(FILE_FRAMING).to_owned()).filter(|value| !value.is_empty())
+        };
         for (set, missing) in REQUIRED_WITH {
             if variable(set).is_some() && variable(missing).is_none() {
                 return Err(SecurityError::Incomplete { set, missing });
@@ -183,6 +189,9 @@ fn invalid(variable: &'static str, reason: impl Into<String>) -> SecurityError {
 
 fn read_secret(variable: &impl Fn(&str) -> Option<String>) -> Result<String, SecurityError> {
     match (variable(SECRET_KEY), variable(SECRET_KEY_FILE)) {
+        (Some(secret), None) if secret.contains(char::REPLACEMENT_CHARACTER) => {
+            Err(invalid(SECRET_KEY, "the value is not text in UTF-8"))
+        }
         (Some(secret), None) => Ok(secret),
         (None, Some(path)) => {
             // No error quotes the path, because it may be a secret in the wrong variable.

@@ -251,6 +251,7 @@ fn environment_is_complete_or_an_error() {
         (vec![("MQ_ACCESS_KEY", ""), ("MQ_CA_FILE", "")], "unsigned"),
         (vec![access_key, secret_key], signature.as_str()),
         (vec![access_key, ("MQ_SECRET_KEY_FILE", file)], signature.as_str()),
+        (vec![access_key, ("MQ_SECRET_KEY", "\u{fffd}")], "not text in UTF-8"),
         (vec![access_key], "MQ_ACCESS_KEY is set, but MQ_SECRET_KEY"),
         (vec![secret_key], "MQ_SECRET_KEY is set, but MQ_ACCESS_KEY"),
         (vec![access_key, secret_key, ("MQ_SECRET_KEY_FILE", file)], "set only one"),

@@ -40,6 +40,8 @@ impl DatabaseArguments {
 pub(crate) fn embedded_database(url: &str, groups: Vec<String>) -> Result<ConfiguredDatabase> {
     let name = DATABASE_NAME.to_owned();
     let options = RelayDatabaseOptions { name, groups, create_tables: true, ..Default::default() };
+    // A variable's line break must not end up before the appended option.
+    let url = url.trim_end_matches(['\r', '\n']);
     if url.starts_with("sqlite:") && !url.contains("mode=") {
         // This mode creates a missing file.
         let separator = if url.contains('?') { '&' } else { '?' };

@@ -41,4 +41,5 @@ mod unfinished_frames;
 mod up;
 mod upgrade;
 mod users;
+mod variables_from_files;
 mod wire;

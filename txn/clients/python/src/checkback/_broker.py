@@ -7,6 +7,11 @@ import ssl
 from dataclasses import dataclass, field
 
 
+def _credential(variable: str) -> str:
+    """Omits the byte order mark and the line break that a variable has if it holds a whole file."""
+    return os.environ.get(variable, "").strip("\ufeff\r\n")
+
+
 def _default_tls() -> ssl.SSLContext | None:
     path = os.environ.get("MQ_CA_FILE")
     if not path:
@@ -28,8 +33,8 @@ class Broker:
     """
 
     address: str = field(default_factory=lambda: os.environ.get("CHECKBACK_BROKER") or "127.0.0.1:8081")
-    access_key: str = field(default_factory=lambda: os.environ.get("MQ_ACCESS_KEY", ""))
-    secret_key: str = field(default_factory=lambda: os.environ.get("MQ_SECRET_KEY", ""), repr=False)
+    access_key: str = field(default_factory=lambda: _credential("MQ_ACCESS_KEY"))
+    secret_key: str = field(default_factory=lambda: _credential("MQ_SECRET_KEY"), repr=False)
     tls: ssl.SSLContext | None = field(default_factory=_default_tls)
     request_timeout_s: float = 3
 

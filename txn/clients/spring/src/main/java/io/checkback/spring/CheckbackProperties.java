@@ -30,6 +30,16 @@ public record CheckbackProperties(
         @DefaultValue("3s") Duration requestTimeout,
         @DefaultValue("30s") Duration invisibleTime) {
 
+    /** Removes the byte order mark and the line break that a credential has if it holds a whole file. */
+    public CheckbackProperties {
+        accessKey = withoutFileFraming(accessKey);
+        secretKey = withoutFileFraming(secretKey);
+    }
+
+    private static String withoutFileFraming(String value) {
+        return value == null ? null : value.replaceAll("^\\uFEFF|[\\r\\n]+\\z", "");
+    }
+
     /** Throws for settings with which a consumer cannot work, or would reveal its credentials. */
     List<URI> brokerAddresses() {
         Assert.isTrue(invisibleTime.toSeconds() >= 1 && invisibleTime.toHours() < 12,
