@@ -9,6 +9,8 @@ pub mod failpoints;
 #[cfg(feature = "program")]
 pub mod log;
 mod panic;
+#[cfg(feature = "program")]
+pub mod printable;
 mod supervisor;
 mod task;
 

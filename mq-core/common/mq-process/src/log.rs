@@ -10,10 +10,13 @@ use std::sync::OnceLock;
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value, json};
 use tracing::Level;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::prelude::*;
+
+use crate::printable;
 
 const FORMAT_VARIABLE: &str = "MQ_LOG_FORMAT";
 const LEVEL_VARIABLE: &str = "MQ_LOG_LEVEL";
@@ -66,13 +69,30 @@ impl LogOptions {
         // By default a failed write is reported with `eprintln!`, which panics if stderr is closed or its disk is full.
         let lines = lines.log_internal_errors(false);
         match self.log_format {
-            LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).finish().with(levels).init(),
+            LogFormat::Text => lines
+                .with_ansi(std::io::stderr().is_terminal())
+                .fmt_fields(PrintableFields)
+                .finish()
+                .with(levels)
+                .init(),
             LogFormat::Json => {
                 lines.json().flatten_event(true).with_span_list(false).finish().with(levels).init();
                 std::panic::set_hook(Box::new(print_panic));
                 crate::panic::ERROR_PRINTER.get_or_init(|| print_error);
             }
         }
+    }
+}
+
+/// Writes the fields of an event or span as one printable line. `tracing-subscriber` 0.3.23 escapes neither line feeds, nor
+/// anything in a field that is logged with `%`.
+struct PrintableFields;
+
+impl<'writer> FormatFields<'writer> for PrintableFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&printable::line(&text))
     }
 }
 

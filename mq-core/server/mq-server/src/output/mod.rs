@@ -3,12 +3,12 @@
 mod error;
 mod layout;
 mod lines;
-pub(crate) mod printable;
 mod table;
 pub(crate) mod timeline;
 pub(crate) mod timestamp;
 
 use comfy_table::Table;
+pub(crate) use mq_process::printable;
 
 pub use error::format_error;
 pub(crate) use lines::{note, print_line, reserve_stdout, use_log_format};

@@ -71,3 +71,15 @@ fn json_keeps_control_characters() {
     }
     assert!(mq.stop().success());
 }
+
+#[test]
+fn text_log_has_control_characters_as_text() {
+    let directory = tempfile::tempdir().unwrap();
+    let [conf, store, log] = ["broker.conf", "store", "log"].map(|name| directory.path().join(name));
+    // The broker warns of this unknown key.
+    std::fs::write(&conf, r"a\u001b[2J\r\nFORGED=1").unwrap();
+    let [conf, store] = [&conf, &store].map(|path| path.to_str().unwrap());
+    let arguments = ["up", "-c", conf, "--store", store, "--port", "0", "--namesrv-port", "0"];
+    assert!(MqProcess::ready_with_stderr(&arguments, &log).stop().success());
+    assert_shown_as_text("the log", &std::fs::read_to_string(log).unwrap());
+}

@@ -3,19 +3,19 @@
 
 /// Returns the text as one line.
 #[must_use]
-pub(crate) fn line(text: &str) -> String {
+pub fn line(text: &str) -> String {
     escape_except(text, &[])
 }
 
 /// Keeps the line feeds and tabs of a text whose layout is our own.
 #[must_use]
-pub(crate) fn lines(text: &str) -> String {
+pub fn lines(text: &str) -> String {
     escape_except(text, &['\n', '\t'])
 }
 
 /// Like [`lines`], but no line after the first starts at the margin, so none can pass for a separate message.
 #[must_use]
-pub(crate) fn hanging(text: &str) -> String {
+pub fn hanging(text: &str) -> String {
     let mut indented = String::with_capacity(text.len());
     for (number, line) in lines(text).split('\n').enumerate() {
         if number > 0 {
