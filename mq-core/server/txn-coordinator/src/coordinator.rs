@@ -155,6 +155,8 @@ pub struct DueCheck {
     pub database: ByteString,
     /// The client that sent the half message. Any other client of the group may respond as well.
     pub prefer_client: Option<ClientId>,
+    /// The sender that the half message itself names. Only a gRPC client's does.
+    pub named_sender: Option<ProducerIdentity>,
     pub attempt: u32,
     pub request: CheckRequest,
 }

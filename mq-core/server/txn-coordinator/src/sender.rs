@@ -20,6 +20,12 @@ pub struct ProducerIdentity {
 }
 
 impl ProducerIdentity {
+    /// Returns the sender that a half message names.
+    pub(crate) fn of_sender(half: &Message) -> Option<Self> {
+        let client_id = half.property(name::SENDER)?.into();
+        Some(Self { client_id, user: half.property(name::SENDER_USER).map(Arc::from) })
+    }
+
     /// Adds this producer as the sender to the properties of a prepared message.
     pub fn add_as_sender(&self, text: &mut String) {
         properties::push(text, name::SENDER, &self.client_id);

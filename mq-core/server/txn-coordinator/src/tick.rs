@@ -17,6 +17,7 @@ use crate::moved_half::first_stored_at;
 use crate::parked_copy::parked_copy;
 use crate::plan::{self, AppendPlan, TransactionMessages, TransactionTopics};
 use crate::recovery::{half_at, log_offset_of};
+use crate::sender::ProducerIdentity;
 use crate::types::{CheckSendResult, ClientId, HalfOffset, HalfOffsets, Outcome, ParkReason};
 
 /// A check that the engine wants sent.
@@ -117,6 +118,7 @@ impl CoordinatorInner {
             topic: property(name::REAL_TOPIC),
             database: property(name::SDK_DATABASE),
             prefer_client: planned.client,
+            named_sender: ProducerIdentity::of_sender(&record.message),
             attempt: planned.attempt,
             request,
         })

@@ -13,7 +13,7 @@ use txn_coordinator::{CheckSendResult, ClientId, DueCheck};
 
 use crate::broker::{Broker, Requirement, Target};
 use crate::peers::client_request::BrokerToClientRequest;
-use crate::peers::clients::{CheckCandidate, CheckbackSenderPriority};
+use crate::peers::clients::{CheckCandidate, CheckRecipients, CheckbackSender, CheckbackSenderPriority};
 use crate::peers::connection::Connection;
 
 /// How often the clock is read while a half message waits. It bounds the delay of a check after a jump of the clock.
@@ -85,20 +85,26 @@ async fn round(broker: &Arc<Broker>) -> Duration {
 
 /// Sends a check to the half message's sender, or else to a client of its group, preferably one that declared the
 /// topic or the database. Returns the asked client. If the sender did not know several times, others are asked too: it
-/// may have lost its database.
+/// may have lost its database. If no client of a gRPC sender's service is known, all producers get a copy.
 fn send_check(broker: &Broker, check: &DueCheck) -> (CheckSendResult, Option<ClientId>) {
-    let sender = check.prefer_client.as_deref();
     let others_first = check.attempt > SENDER_ONLY_CHECKS && !check.attempt.is_multiple_of(2);
     let priority = if others_first { CheckbackSenderPriority::Last } else { CheckbackSenderPriority::First };
+    let sender =
+        CheckbackSender { name: check.prefer_client.as_deref(), identity: check.named_sender.as_ref(), priority };
     let is_permitted =
         |client: &Connection| broker.allows(client, Requirement::Topic(&[Action::Pub]), Target::Topic(&check.topic));
     let DueCheck { producer_group, topic, database, .. } = check;
-    let candidates =
-        broker.peers.clients.check_candidates(producer_group, topic, database, sender, priority, is_permitted);
+    let CheckRecipients { candidates, copies } =
+        broker.peers.clients.check_recipients(producer_group, topic, database, sender, is_permitted);
+    let send = |to: &Connection| to.check(BrokerToClientRequest::CheckTransaction(check.request.clone()));
     let mut throttled = false;
-    for CheckCandidate { client_id, connection, has_checker } in candidates {
-        match connection.check(BrokerToClientRequest::CheckTransaction(check.request.clone())) {
+    for CheckCandidate { client_id, connection, has_checker, .. } in candidates {
+        match send(&connection) {
             Ok(true) => {
+                for other in copies.iter().filter(|other| other.id() != connection.id()) {
+                    // A client that is busy or gone misses only this copy.
+                    let _ = send(other);
+                }
                 let result = if has_checker { CheckSendResult::Delivered } else { CheckSendResult::Unconfirmed };
                 return (result, Some(format!("{client_id} ({})", connection.peer()).into()));
             }

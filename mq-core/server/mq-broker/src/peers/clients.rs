@@ -29,7 +29,7 @@ pub(crate) use consumers::ConsumerGroup;
 use consumers::Consumers;
 pub(crate) use filters::{FilterConflict, GroupTopic, TooManyFilters};
 use producers::Producers;
-pub(crate) use producers::{CheckCandidate, CheckbackSenderPriority};
+pub(crate) use producers::{CheckCandidate, CheckRecipients, CheckbackSender, CheckbackSenderPriority};
 
 /// A client expires after this time without a heartbeat. Clients send one every 30 s.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -64,12 +64,15 @@ pub(crate) struct RegisteredClient {
 }
 
 impl RegisteredClient {
-    fn sender_id(&self) -> String {
-        let user = match self.connection.principal() {
+    fn user(&self) -> Option<&str> {
+        match self.connection.principal() {
             Principal::User(name) => Some(&**name),
             Principal::Anonymous | Principal::Node => None,
-        };
-        txn_coordinator::sender_name(&self.id, user)
+        }
+    }
+
+    fn sender_id(&self) -> String {
+        txn_coordinator::sender_name(&self.id, self.user())
     }
 
     fn is_expired(&self, now: Duration) -> bool {
@@ -270,19 +273,18 @@ impl Clients {
     }
 
     /// Returns the clients that may be asked about a transaction of this group, best first: the client that sent the
-    /// half message, then those that declared its topic or its database, then the others in turn. The sender may also come
-    /// last. Clients that may have no checker are returned only if there are no others. A check carries the message,
-    /// so a client gets it only if it `is_permitted`.
-    pub(crate) fn check_candidates(
+    /// half message, then those of its user, then those that declared its topic or its database, then the others in
+    /// turn. The sender may also come last. Clients that may have no checker are candidates only if there are no
+    /// others. A check carries the message, so a client gets it only if it `is_permitted`.
+    pub(crate) fn check_recipients(
         &self,
         group: &str,
         topic: &str,
         database: &str,
-        sender: Option<&str>,
-        priority: CheckbackSenderPriority,
+        sender: CheckbackSender<'_>,
         is_permitted: impl Fn(&Connection) -> bool,
-    ) -> Vec<CheckCandidate> {
-        self.0.lock().producers.candidates(group, topic, database, sender, priority, is_permitted)
+    ) -> CheckRecipients {
+        self.0.lock().producers.recipients(group, topic, database, sender, is_permitted)
     }
 
     /// Returns what is notified when [`Clients::take_reachable_groups`] has a group.

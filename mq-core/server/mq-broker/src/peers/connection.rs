@@ -81,7 +81,7 @@ pub enum CheckScope {
     /// Those of its producer groups, for which it has a checker. Every connection begins with this.
     Groups,
     /// Its producer groups are the topics that it sends to, and it is known to have a checker only for its
-    /// `checkback_topics`. It gets a check of another topic if nobody else is left, and that check does not count.
+    /// `checkback_topics`. A check of another topic does not count if only such clients get it.
     Topics,
     /// No check would reach it now.
     Unreachable,

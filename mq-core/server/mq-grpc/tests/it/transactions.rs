@@ -34,6 +34,15 @@ async fn start(max_checks: u32) -> (Cluster, Arc<ManualClock>) {
     (cluster, clock)
 }
 
+fn billing_and_shipping() -> UserTable {
+    let mut users = UserTable::default();
+    for name in ["billing", "shipping"] {
+        users.add_user(name, SECRET, UserType::Normal).unwrap();
+        users.allow(name, &format!("Topic:{TOPIC}"), &[Action::Pub]).unwrap();
+    }
+    users
+}
+
 /// Returns the transaction id.
 async fn send_half(client: &mut Client, id: &str) -> String {
     let half = message(TOPIC, id, |system| system.set_message_type(MessageType::Transaction));
@@ -246,6 +255,46 @@ async fn half_message_is_parked_when_only_another_client_rolls_it_back() {
 }
 
 #[tokio::test]
+async fn producer_without_a_checker_neither_hastens_nor_prevents_the_parking() {
+    let (cluster, clock) = start(2).await;
+    let mut plain = cluster.client("plain").await;
+    let mut plain_stream = plain.start(producer_settings(&[TOPIC])).await;
+    let mut shipping = cluster.client("shipping").await;
+    let mut stream = shipping.start(producer_settings(&[TOPIC])).await;
+    let id = send_half(&mut cluster.client("billing").await, "A").await;
+    let own = send_half(&mut shipping, "B").await;
+    assert_eq!(end(&mut shipping, &own, Commit).await, Code::Ok);
+    for checks in 1..=2 {
+        assert_eq!(next_check(&clock, &mut stream).await.transaction_id, id);
+        assert!(matches!(plain_stream.next().await, Ok(Command::RecoverOrphanedTransactionCommand(_))));
+        assert_eq!(details(&cluster, checks).await.half.state, TxnState::Open);
+    }
+    clock.advance(CHECK_INTERVAL);
+    eventually("the half message is parked", async || details(&cluster, 0).await.half.state == TxnState::Parked).await;
+}
+
+#[tokio::test]
+async fn producer_of_the_senders_user_is_asked_before_other_producers() {
+    let certificate = Certificate::new();
+    let (cluster, clock) = certificate.start_broker(&billing_and_shipping()).await;
+    cluster.create_topic(TOPIC, 4, "MIXED").await;
+    let channel = certificate.channel(&cluster.address).await;
+    let id = send_half(&mut client(&channel, "billing", "crashed"), "A").await;
+    let mut streams = Vec::new();
+    for user in ["billing", "shipping"] {
+        let mut producer = client(&channel, user, user);
+        streams.push(producer.start(producer_settings(&[TOPIC])).await);
+        let own = send_half(&mut producer, user).await;
+        assert_eq!(end(&mut producer, &own, Commit).await, Code::Ok);
+    }
+    for checks in 1..=2 {
+        assert_eq!(next_check(&clock, &mut streams[0]).await.transaction_id, id);
+        let asked = details(&cluster, checks).await.history.pop().unwrap().by.to_string();
+        assert!(asked.starts_with("billing"), "{asked}");
+    }
+}
+
+#[tokio::test]
 async fn sender_gets_the_first_check_after_a_restart() {
     let (mut cluster, clock) = start(15).await;
     let id = send_half(&mut cluster.client("billing").await, "A").await;
@@ -261,13 +310,8 @@ async fn sender_gets_the_first_check_after_a_restart() {
 
 #[tokio::test]
 async fn rollback_counts_only_from_the_senders_user_also_after_a_restart() {
-    let mut users = UserTable::default();
-    for name in ["billing", "shipping"] {
-        users.add_user(name, SECRET, UserType::Normal).unwrap();
-        users.allow(name, &format!("Topic:{TOPIC}"), &[Action::Pub]).unwrap();
-    }
     let certificate = Certificate::new();
-    let (mut cluster, _) = certificate.start_broker(&users).await;
+    let (mut cluster, _) = certificate.start_broker(&billing_and_shipping()).await;
     cluster.create_topic(TOPIC, 4, "MIXED").await;
     let mut sender = client(&certificate.channel(&cluster.address).await, "billing", "crashed");
     let ids = [send_half(&mut sender, "A").await, send_half(&mut sender, "B").await];

@@ -34,7 +34,7 @@ async fn plain(address: SocketAddr) -> Channel {
 }
 
 /// Connects as a client that trusts only this certificate.
-async fn encrypted(address: SocketAddr, certificate: &[u8]) -> Channel {
+pub(crate) async fn encrypted(address: SocketAddr, certificate: &[u8]) -> Channel {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(certificate).unwrap()).unwrap();
     let mut config = ClientConfig::builder_with_provider(mq_net::crypto_provider())

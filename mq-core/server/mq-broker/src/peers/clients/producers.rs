@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mq_protocol::body::{ConnectedRelay, ProducerData};
 use tokio::sync::Notify;
+use txn_coordinator::ProducerIdentity;
 
 use super::memberships::GroupsByConnection;
 use super::{MAX_PRODUCER_GROUPS, RegisteredClient};
@@ -44,12 +45,64 @@ pub(crate) enum CheckbackSenderPriority {
     Last,
 }
 
+/// What the broker knows about the sender of a half message.
+#[derive(Clone, Copy)]
+pub(crate) struct CheckbackSender<'a> {
+    /// See [`txn_coordinator::sender_name`].
+    pub(crate) name: Option<&'a str>,
+    /// Only the half message of a gRPC client has this. Its group may consist of several services.
+    pub(crate) identity: Option<&'a ProducerIdentity>,
+    pub(crate) priority: CheckbackSenderPriority,
+}
+
+impl CheckbackSender<'_> {
+    fn is(&self, client: &RegisteredClient) -> bool {
+        self.name.is_some_and(|name| name.starts_with(&client.id) && name == client.sender_id())
+    }
+
+    fn shares_user_with(&self, client: &RegisteredClient) -> bool {
+        let user = self.identity.and_then(|identity| identity.user.as_deref());
+        user.is_some() && user == client.user()
+    }
+}
+
+/// The clients to which one check goes.
+#[derive(Default)]
+pub(crate) struct CheckRecipients {
+    /// The best one is first. The first that accepts the check is the asked client.
+    pub(crate) candidates: Vec<CheckCandidate>,
+    /// These get the check too, and it does not count for them. The asked client may be among them.
+    pub(crate) copies: Vec<Connection>,
+}
+
+impl CheckRecipients {
+    /// Chooses among the reachable members of a group, which are in the order of preference.
+    fn choose(mut candidates: Vec<CheckCandidate>, may_have_other_services: bool) -> Self {
+        let reaches_service = candidates.iter().any(|candidate| candidate.has_checker && candidate.is_senders_service);
+        // A restarted sender has a new client id and no known checker, so any member may be the one that knows.
+        let copies = if may_have_other_services && !reaches_service {
+            candidates.iter().map(|candidate| candidate.connection.clone()).collect()
+        } else {
+            Vec::new()
+        };
+        if candidates.iter().any(|candidate| candidate.has_checker) {
+            candidates.retain(|candidate| candidate.has_checker);
+        } else {
+            // In turns, each of two half messages would always go to the same one of two clients.
+            fastrand::shuffle(&mut candidates);
+        }
+        Self { candidates, copies }
+    }
+}
+
 /// A client that may get a check.
 pub(crate) struct CheckCandidate {
     pub(crate) client_id: String,
     pub(crate) connection: Connection,
     /// False if the client may drop the check silently.
     pub(crate) has_checker: bool,
+    /// True for the sender, and for a client of its user.
+    is_senders_service: bool,
 }
 
 struct Producer {
@@ -69,14 +122,16 @@ impl Producer {
     }
 
     /// Returns `None` if this member of `group` gets no check of a half message for `topic`.
-    fn as_candidate(&self, group: &str, topic: &str, is_sender: bool) -> Option<CheckCandidate> {
+    fn as_candidate(&self, group: &str, topic: &str, sender: CheckbackSender<'_>) -> Option<CheckCandidate> {
+        let is_sender = sender.is(&self.client);
         let RegisteredClient { id, connection, .. } = &self.client;
         let has_checker = match connection.check_scope() {
             CheckScope::Groups => true,
             CheckScope::Topics if group == topic => is_sender || self.has_declared(topic),
             CheckScope::Topics | CheckScope::Unreachable => return None,
         };
-        Some(CheckCandidate { client_id: id.clone(), connection: connection.clone(), has_checker })
+        let is_senders_service = is_sender || sender.shares_user_with(&self.client);
+        Some(CheckCandidate { client_id: id.clone(), connection: connection.clone(), has_checker, is_senders_service })
     }
 }
 
@@ -149,36 +204,26 @@ impl Producers {
         Some(self.groups.get(group)?.get(&connection)?.client.sender_id())
     }
 
-    pub(super) fn candidates(
+    pub(super) fn recipients(
         &mut self,
         group: &str,
         topic: &str,
         database: &str,
-        sender: Option<&str>,
-        priority: CheckbackSenderPriority,
+        sender: CheckbackSender<'_>,
         is_permitted: impl Fn(&Connection) -> bool,
-    ) -> Vec<CheckCandidate> {
-        let Some(members) = self.groups.get(group) else { return Vec::new() };
+    ) -> CheckRecipients {
+        let Some(members) = self.groups.get(group) else { return CheckRecipients::default() };
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % members.len();
         let mut in_turn: Vec<_> = members.values().skip(first).chain(members.values().take(first)).collect();
         in_turn.retain(|member| is_permitted(&member.client.connection));
-        let is_sender = |member: &Producer| {
-            sender.is_some_and(|sender| sender.starts_with(&member.client.id) && sender == member.client.sender_id())
-        };
         // The sort must be stable to keep the turns of equal candidates.
         in_turn.sort_by_key(|member| {
-            let is_late = is_sender(member) == (priority == CheckbackSenderPriority::Last);
-            (is_late, !member.has_declared(topic) && !member.has_declared_database(database))
+            let is_late = sender.is(&member.client) == (sender.priority == CheckbackSenderPriority::Last);
+            let has_declared = member.has_declared(topic) || member.has_declared_database(database);
+            (is_late, !sender.shares_user_with(&member.client), !has_declared)
         });
-        let mut candidates: Vec<_> =
-            in_turn.into_iter().filter_map(|member| member.as_candidate(group, topic, is_sender(member))).collect();
-        if candidates.iter().any(|candidate| candidate.has_checker) {
-            candidates.retain(|candidate| candidate.has_checker);
-        } else {
-            // In turns, each of two half messages would always go to the same one of two clients.
-            fastrand::shuffle(&mut candidates);
-        }
-        candidates
+        let reachable = in_turn.into_iter().filter_map(|member| member.as_candidate(group, topic, sender)).collect();
+        CheckRecipients::choose(reachable, sender.identity.is_some())
     }
 }

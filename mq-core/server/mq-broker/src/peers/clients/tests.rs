@@ -42,6 +42,20 @@ fn send_heartbeat(clients: &Clients, connection: &Connection, data: &HeartbeatDa
     clients.heartbeat(&heartbeat).expect("valid")
 }
 
+/// Returns the candidates for a half message that does not name its sender.
+fn candidates_of(
+    clients: &Clients,
+    group: &str,
+    topic: &str,
+    name: Option<&str>,
+    priority: CheckbackSenderPriority,
+) -> Vec<CheckCandidate> {
+    let sender = CheckbackSender { name, identity: None, priority };
+    let recipients = clients.check_recipients(group, topic, "", sender, |_| true);
+    assert!(recipients.copies.is_empty());
+    recipients.candidates
+}
+
 fn ids(clients: &Clients, group: &str) -> Vec<String> {
     clients.consumer(group, ConsumerGroup::client_ids).unwrap_or_default()
 }
@@ -166,7 +180,7 @@ fn check_goes_to_sender_then_topic_declarer_then_round_robin() {
         send_heartbeat(&clients, connection, &producer(client, "p", topics), 0);
     }
     let order_of = |sender: Option<&str>, priority: CheckbackSenderPriority| -> Vec<u64> {
-        let candidates = clients.check_candidates("p", "orders", "", sender, priority, |_| true);
+        let candidates = candidates_of(&clients, "p", "orders", sender, priority);
         candidates.iter().map(|candidate| candidate.connection.id().0).collect()
     };
     let order = |sender: Option<&str>| order_of(sender, CheckbackSenderPriority::First);
@@ -178,9 +192,7 @@ fn check_goes_to_sender_then_topic_declarer_then_round_robin() {
     assert_eq!(firsts, HashSet::from([0, 2, 3]), "after the one that declared the topic, all take turns");
     connections[2].close();
     assert_eq!(order(Some("sender"))[0], 1);
-    assert!(
-        clients.check_candidates("nobody", "orders", "", None, CheckbackSenderPriority::First, |_| true).is_empty()
-    );
+    assert!(candidates_of(&clients, "nobody", "orders", None, CheckbackSenderPriority::First).is_empty());
 }
 
 #[test]
@@ -201,8 +213,7 @@ fn client_that_may_have_no_checker_is_asked_only_if_nobody_else_is_reachable() {
         ([Topics, Topics, Topics], "payments", &[]),
     ] {
         connections.iter().zip(scopes).for_each(|(connection, scope)| connection.set_check_scope(scope));
-        let candidates =
-            clients.check_candidates("orders", topic, "", Some("sender"), CheckbackSenderPriority::First, |_| true);
+        let candidates = candidates_of(&clients, "orders", topic, Some("sender"), CheckbackSenderPriority::First);
         let asked: Vec<_> = candidates.iter().map(|asked| (asked.client_id.as_str(), asked.has_checker)).collect();
         assert_eq!(asked, expected, "{scopes:?} {topic}");
     }
