@@ -34,10 +34,13 @@ impl ProducerIdentity {
         }
     }
 
-    /// Returns false also for a half message that names no sender, because nothing shows whose it is.
+    /// Anybody can copy a client id, so it counts only if the half message names no user. Returns false also for a
+    /// half message that names no sender, because nothing shows whose it is.
     pub(crate) fn may_roll_back(&self, half: &Message) -> bool {
-        half.property(name::SENDER) == Some(&*self.client_id)
-            || self.user.as_deref().is_some_and(|user| half.property(name::SENDER_USER) == Some(user))
+        match half.property(name::SENDER_USER) {
+            Some(user) => self.user.as_deref() == Some(user),
+            None => half.property(name::SENDER) == Some(&*self.client_id),
+        }
     }
 }
 

@@ -326,6 +326,18 @@ async fn rollback_counts_only_from_the_senders_user_also_after_a_restart() {
 }
 
 #[tokio::test]
+async fn rollback_does_not_count_from_another_user_with_the_senders_client_id() {
+    let certificate = Certificate::new();
+    let (cluster, _) = certificate.start_broker(&billing_and_shipping()).await;
+    cluster.create_topic(TOPIC, 4, "MIXED").await;
+    let channel = certificate.channel(&cluster.address).await;
+    let mut billing = client(&channel, "billing", "same");
+    let id = send_half(&mut billing, "A").await;
+    assert_eq!(end(&mut client(&channel, "shipping", "same"), &id, Rollback).await, Code::Ok);
+    assert_eq!(end(&mut billing, &id, Commit).await, Code::Ok);
+}
+
+#[tokio::test]
 async fn rollback_through_a_slave_counts_only_from_the_sender_at_the_next_master() {
     let group = ReplicaGroup::start().await;
     let [successor, slave] = &group.slaves;
