@@ -32,6 +32,8 @@ pub(crate) struct ParsedSendProperties<'t> {
     pub(crate) has_order_key: bool,
     /// The queue of the order key, as `BROKER_NAME:QUEUE_ID`.
     pub(crate) order_home: Option<&'t str>,
+    /// The name of a property in which the gRPC front end records the sender of a half message.
+    pub(crate) sender_property: Option<&'t str>,
     pub(crate) delay_from_commit: Option<&'t str>,
     /// The delay from the commit that a forwarded message has waited for already.
     pub(crate) waited: Option<&'t str>,
@@ -68,6 +70,7 @@ impl<'t> ParsedSendProperties<'t> {
                 name::TRANSACTION_PREPARED => options.transactional = value.eq_ignore_ascii_case("true"),
                 name::ORDER_KEY => options.has_order_key = true,
                 name::ORDER_HOME => options.order_home = Some(value),
+                name::SENDER | name::SENDER_USER => options.sender_property = Some(key),
                 name::DELAY_FROM_COMMIT_MS => options.delay_from_commit = Some(value),
                 name::WAITED_MS => options.waited = options.waited.or(Some(value)),
                 name::REPLY_TO_CLIENT => options.requester = Some(value),

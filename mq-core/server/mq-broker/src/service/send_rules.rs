@@ -29,7 +29,7 @@ use crate::delivery::send_properties::{MessagePropertyEdits, ParsedSendPropertie
 use crate::delivery::timers::{self, TimerRejection};
 use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_BATCH_MESSAGES;
-use crate::peers::connection::Connection;
+use crate::peers::connection::{ClientProtocol, Connection};
 
 /// The destination of a send after the topic rules.
 struct SendTarget {
@@ -203,7 +203,7 @@ fn prepare_one(
     let attempt = RedeliveryFlags { is_retry: send.reconsume_times > 0, is_dead_letter: target.dead_letter };
     let delivery = DeliveryTiming::new(options, attempt, &broker.settings.config.delay_levels);
     if delivery == DeliveryTiming::AtCommit {
-        check_half(broker, options)?;
+        check_half(broker, from, options)?;
     }
     let waits = delay_queue(broker, delivery, options.is_recall)?;
     let slot = waits.and_then(|queue| queue.slot);
@@ -246,13 +246,20 @@ fn prepare_one(
     })
 }
 
-/// Rejects a half message whose commit could not fulfil its options.
-fn check_half(broker: &Broker, options: &ParsedSendProperties<'_>) -> Result<(), BrokerError> {
+/// Rejects a half message whose commit could not fulfil its options, or that claims a sender.
+fn check_half(broker: &Broker, from: &Connection, options: &ParsedSendProperties<'_>) -> Result<(), BrokerError> {
     if broker.settings.live().reject_transactions {
         return Err(BrokerError::new(
             ErrorKind::PermissionDenied,
             "transactional messages are switched off here (rejectTransactionMessage=true); send an ordinary message",
         ));
+    }
+    // Slaves forward gRPC calls as such, and a drain moves no half message, so no node sends these over remoting.
+    if let Some(property) = options.sender_property
+        && from.protocol() == ClientProtocol::Remoting
+    {
+        let message = format!("only the broker sets the property {property} of a transactional message; remove it");
+        return Err(BrokerError::new(ErrorKind::InvalidMessage, message));
     }
     if let Some(delay_ms) = options.delay_from_commit
         && options.waited != Some(delay_ms)

@@ -29,6 +29,17 @@ async fn half(client: &mut Client, key: &str) -> SendMessageResponse {
 }
 
 #[tokio::test]
+async fn half_message_that_claims_a_sender_is_rejected() {
+    let broker = BrokerEnv::new().start().await;
+    let mut client = broker.connect().await;
+    for property in ["CHECKBACK_SENDER", "CHECKBACK_SENDER_USER"] {
+        let send = SendBuilder::to("T").half("a").body("a").property(property, "billing");
+        assert_eq!(client.call(send.command()).await.code, response::MESSAGE_ILLEGAL, "{property}");
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_half_message_is_invisible_until_commit_and_a_rollback_keeps_it_so() {
     let broker = BrokerEnv::new().start().await;
     let mut client = broker.connect().await;

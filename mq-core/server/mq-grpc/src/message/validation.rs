@@ -239,6 +239,7 @@ pub(super) mod tests {
             (|m| property(m, "TRAN_MSG", "true"), Code::IllegalMessagePropertyKey),
             (|m| property(m, "__SHARDINGKEY", "g"), Code::IllegalMessagePropertyKey),
             (|m| property(m, "CHECKBACK_TX_ID", "1"), Code::IllegalMessagePropertyKey),
+            (|m| property(m, "CHECKBACK_SENDER_USER", "billing"), Code::IllegalMessagePropertyKey),
             (|m| property(m, "", "v"), Code::IllegalMessagePropertyKey),
             (|m| property(m, "k", "\u{2}DELAY\u{1}3"), Code::IllegalMessagePropertyKey),
             (|m| (0..128).for_each(|n| property(m, &n.to_string(), "v")), Code::Ok),
