@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::options::settings::{self, BrokerConfigOptions};
 use crate::output::OutputTable;
+use crate::store_directory::make_new_files_private;
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterDirectoryCommand {
@@ -23,6 +24,7 @@ enum ClusterDirectorySubcommand {
 }
 
 pub(crate) fn run(command: &ClusterDirectoryCommand) -> Result<OutputTable> {
+    make_new_files_private();
     let (ClusterDirectorySubcommand::Init(store) | ClusterDirectorySubcommand::Release(store)) = &command.command;
     let config = settings::load(store)?;
     let (directory, group) = (config.store_root.display(), &config.broker_name);

@@ -13,6 +13,7 @@ use crate::options::settings::{self, BrokerConfigOptions};
 use crate::options::time::parse_time;
 use crate::output::{OutputTable, print_line};
 use crate::runtime::block_on;
+use crate::store_directory::make_new_files_private;
 
 /// The advice for a replica whose log is damaged. It must not get a file from a backup, or skip messages that its group has.
 const REPAIR_ADVICE: &str = "run `mq store repair`, which fetches damaged bytes from the other replicas; if damage remains and another \
@@ -75,6 +76,7 @@ enum StoreSubcommand {
 
 /// `verify` and `repair` fail if the store is damaged.
 pub(crate) fn run(command: &StoreCommand) -> Result<OutputTable> {
+    make_new_files_private();
     match &command.command {
         StoreSubcommand::Verify { store } => verify(&settings::load(store)?),
         StoreSubcommand::Rebuild { store, skip_damaged } => rebuild(&settings::load(store)?, *skip_damaged),

@@ -125,3 +125,29 @@ fn other_files_stay_public_when_they_share_the_directory_of_a_store() {
     assert!(MqProcess::up(directory.path(), &[]).stop().success());
     assert_eq!(public_files(directory.path()), [notes]);
 }
+
+#[test]
+fn restore_creates_private_files_in_a_shared_directory() {
+    let [source, shared] = [public_directory(), public_directory()];
+    let [store, archive] = ["store", "archive"].map(|name| source.path().join(name));
+    archive_a_message(&store, &archive);
+    set_mode(shared.path(), 0o1777);
+    let location = format!("tieredStoreFilePath={}", text(&archive));
+    let restored = text(shared.path());
+    let (success, _, errors) =
+        run_mq(&["store", "restore", "--store", restored, "--set", &location, "--set", "brokerName=broker-a"]);
+    assert!(success, "{errors}");
+    assert_eq!(public_files(shared.path()), NO_FILES);
+}
+
+#[test]
+fn cluster_init_creates_private_files_in_a_shared_directory() {
+    let shared = public_directory();
+    set_mode(shared.path(), 0o1777);
+    assert!(MqProcess::up(shared.path(), &["--set", "brokerName=g"]).stop().success());
+    let (success, _, errors) = run_mq(&["cluster", "init", "--store", text(shared.path()), "--set", "brokerName=g"]);
+    assert!(success, "{errors}");
+    let mut files = files_below(shared.path());
+    files.retain(|file| file_mode(file) & 0o077 != 0);
+    assert_eq!(files, NO_FILES);
+}
