@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use mq_admin::TopicSettings;
-use mq_client::{Message, MessageQueue, PullConsumer, PullStatus, QueueOffset, property};
+use mq_client::{Message, PullConsumer, PullStatus, QueueOffset, property};
 use mq_test_support::{equal, eventually_blocking};
+use tokio::time::timeout;
 
 use super::definitions::create_topic;
 use crate::upgrade::clients::{Clients, block_on, body, retry};
@@ -12,6 +13,8 @@ use crate::upgrade::clients::{Clients, block_on, body, retry};
 const ORDERS: [&str; 3] = ["order-0", "order-1", "order-2"];
 const LITE_PARENT: &str = "chats";
 const LITE_TOPIC: &str = "room-1";
+/// A producer repeats a send to the wrong broker until its own timeout, which is too long for a fixture.
+const LITE_SEND_TIME: Duration = Duration::from_secs(3);
 
 pub(super) fn write(clients: &Clients) {
     for order in ORDERS {
@@ -28,14 +31,16 @@ pub(super) fn write(clients: &Clients) {
 fn write_lite_topic(clients: &Clients) {
     let attributes = Some("+message.type=LITE".to_owned());
     create_topic(clients, LITE_PARENT, &TopicSettings { attributes, ..TopicSettings::with_queues(1) });
-    let owner = eventually_blocking("the lite topic is placed on a broker", || {
-        let brokers = retry("a lite topic is read", || clients.admin.lite_topic(LITE_PARENT, LITE_TOPIC));
-        brokers.into_iter().find(|(_, info)| info.sharding_to_broker).map(|(master, _)| master.name)
-    });
-    let queue = MessageQueue { broker_name: owner, ..clients.queue(LITE_PARENT) };
     for text in ["hello", "goodbye"] {
         let message = Message::new(LITE_PARENT, text).property(property::LITE_TOPIC, LITE_TOPIC);
-        retry("a lite topic takes a message", || clients.producer.send_to_queue(message.clone(), &queue));
+        // Only one broker of a cluster takes the messages of a lite topic.
+        eventually_blocking("a lite topic takes a message", || {
+            let queues = retry("the queues are listed", || clients.raw.refresh_queues(LITE_PARENT));
+            queues.iter().any(|queue| {
+                let sent = block_on(timeout(LITE_SEND_TIME, clients.producer.send_to_queue(message.clone(), queue)));
+                matches!(sent, Ok(Ok(_)))
+            })
+        });
     }
 }
 
