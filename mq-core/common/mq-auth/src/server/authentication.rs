@@ -40,6 +40,17 @@ pub enum Principal {
     Node,
 }
 
+impl Principal {
+    /// Returns the name if the peer is a user.
+    #[must_use]
+    pub fn user_name(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::User(name) => Some(name),
+            Self::Anonymous | Self::Node => None,
+        }
+    }
+}
+
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_auth::Principal;
 use mq_protocol::ByteString;
 use mq_protocol::body::{ConnectedRelay, ConsumeType, HeartbeatData, Subscription};
 use mq_protocol::command::Language;
@@ -65,10 +64,7 @@ pub(crate) struct RegisteredClient {
 
 impl RegisteredClient {
     fn user(&self) -> Option<&str> {
-        match self.connection.principal() {
-            Principal::User(name) => Some(&**name),
-            Principal::Anonymous | Principal::Node => None,
-        }
+        self.connection.principal().user_name().map(|name| &**name)
     }
 
     fn sender_id(&self) -> String {

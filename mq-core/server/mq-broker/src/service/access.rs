@@ -151,12 +151,11 @@ fn authenticate<'r>(
     parse: impl FnOnce() -> Result<AuthenticationRequest<'r>, AuthenticationError>,
 ) -> Result<(), BrokerError> {
     let mode = broker.authentication_mode();
-    let owner = match from.principal() {
-        _ if mode == AuthenticationMode::Disabled => return Ok(()),
-        Principal::Node => return Ok(()),
-        Principal::User(name) => Some(&**name),
-        Principal::Anonymous => None,
-    };
+    let principal = from.principal();
+    if mode == AuthenticationMode::Disabled || *principal == Principal::Node {
+        return Ok(());
+    }
+    let owner = principal.user_name().map(|name| &**name);
     let request = match parse() {
         Ok(request) => request,
         // On a user's connection, an unsigned request would get that user's rights.

@@ -80,10 +80,7 @@ pub(crate) struct StreamState {
 impl Session {
     fn new(caller: &Caller, connection: Connection, slot: OwnedSemaphorePermit, now: Duration) -> Self {
         connection.set_check_scope(CheckScope::Unreachable);
-        let user = match &caller.key.principal {
-            Principal::User(name) => Some(name.clone()),
-            Principal::Anonymous | Principal::Node => None,
-        };
+        let user = caller.key.principal.user_name().cloned();
         Self {
             key: caller.key.clone(),
             connection,
