@@ -97,6 +97,18 @@ impl HalfSender {
         }
     }
 
+    /// Returns another sender with this one's client and [`SenderParts`]. Dropping either of them stops both.
+    pub(crate) fn sibling(&self) -> Self {
+        let parts = SenderParts {
+            counters: self.counters.clone(),
+            database_id: self.database_id,
+            running: self.running.clone(),
+            send_timeout: self.send_timeout,
+            stopped: self.stopped.clone(),
+        };
+        Self::new(self.client.clone(), parts)
+    }
+
     /// Returns no rows yet, for this sender's group and database.
     pub(crate) fn writes(&self) -> SdkWrites<'_> {
         SdkWrites { group: self.client.group(), database: self.database_id, ..SdkWrites::default() }

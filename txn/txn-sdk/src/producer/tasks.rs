@@ -7,7 +7,6 @@ use super::{
     state::{Mode, ProducerState},
     watcher::MarkerWatcher,
 };
-use crate::half::{HalfSender, SenderParts};
 use crate::marker::MarkerStore;
 use crate::relay::OutboxRelay;
 
@@ -33,14 +32,6 @@ pub(super) fn spawn(Shard { shared, checker }: &Shard<MarkerStore>) {
 pub(crate) fn new_relay(shared: &ProducerState, markers: &MarkerStore) -> Option<OutboxRelay> {
     let Mode::Outbox(handle) = &shared.mode else { return None };
     let relay = OutboxRelay::new(markers.pool(), markers.database_id(), handle.clone());
-    let sender = &shared.sender;
-    let parts = SenderParts {
-        counters: sender.counters.clone(),
-        database_id: sender.database_id,
-        running: sender.running.clone(),
-        send_timeout: sender.send_timeout,
-        stopped: sender.stopped.clone(),
-    };
-    relay.add_group(HalfSender::new(sender.client.clone(), parts));
+    relay.add_group(shared.sender.sibling());
     Some(relay)
 }
