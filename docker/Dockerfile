@@ -42,17 +42,19 @@ LABEL org.opencontainers.image.vendor="Checkback" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.title="mq" \
       org.opencontainers.image.description="A message broker with transactional messages, for Apache RocketMQ's clients and tools"
+VOLUME /var/lib/checkback
 EXPOSE 8081 9876 9886 10909 10911
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["mq", "probe", "ready"]
 ENTRYPOINT ["mq"]
-# --insecure is for a trial with ports that are published on loopback only. compose.secure.yaml has a user and TLS instead.
-CMD ["up", "--config", "/etc/checkback/broker.conf", "--insecure"]
+# The broker listens on all addresses, so it refuses to start until its store has a user, it has a CA, or MQ_INSECURE is true.
+CMD ["up", "--config", "/etc/checkback/broker.conf"]
 
 FROM docker.io/library/debian:${DEBIAN}-slim AS demo-servers
 RUN apt-get update && apt-get install --yes --no-install-recommends curl nginx redis-server && rm -rf /var/lib/apt/lists
 
 FROM demo-servers AS demo
 COPY --from=compiled-demo /programs/ /usr/local/bin/
+COPY --chmod=755 docker/start-demo /usr/local/bin/
 ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin:/bin HOME=/tmp
 USER 10001:10001
 WORKDIR /tmp
@@ -62,11 +64,13 @@ LABEL org.opencontainers.image.vendor="Checkback" \
       org.opencontainers.image.description="Checkback's demo: the broker, the shop, and pages that break them"
 EXPOSE 8080 9886
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["curl", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:8080/demo"]
-ENTRYPOINT ["seckill-demo", "up", "--insecure"]
+ENTRYPOINT ["start-demo"]
 
 FROM docker.io/library/debian:${DEBIAN}-slim AS base
 # A new named volume takes over the owner of the directory.
 RUN ["install", "--directory", "--owner=10001", "--group=10001", "/var/lib/checkback"]
+# A service without DATABASE_URL keeps its SQLite database here.
+VOLUME /var/lib/checkback
 USER 10001:10001
 WORKDIR /var/lib/checkback
 LABEL org.opencontainers.image.vendor="Checkback" \

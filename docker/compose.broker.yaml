@@ -10,6 +10,8 @@ services:
     build: {context: .., dockerfile: docker/Dockerfile, target: mq}
     pull_policy: never
     restart: unless-stopped
+    # The broker has no users, so its ports are published on loopback only.
+    command: [up, --config=/etc/checkback/broker.conf, --insecure]
     ports:
       - 127.0.0.1:8081:8081 # broker, for gRPC clients
       - 127.0.0.1:9876:9876 # name server

@@ -108,6 +108,8 @@ services:
     image: checkback/mq
     build: {context: .., dockerfile: docker/Dockerfile, target: mq}
     pull_policy: never
+    # compose.secure.yaml replaces the command. A variable MQ_INSECURE would survive that.
+    command: [up, --config=/etc/checkback/broker.conf, --insecure]
     volumes: [broker:/var/lib/checkback]
 
   # Consumers are ready for the first message of a topic that exists.

@@ -12,6 +12,7 @@ services:
     # The fault switches kill processes, whose children need somebody to reap them.
     init: true
     stop_grace_period: 30s
+    environment: {MQ_INSECURE: "true"}
     ports:
       - 127.0.0.1:8080:8080 # pages and shop
       - 127.0.0.1:9886:9886 # console, which only reads here

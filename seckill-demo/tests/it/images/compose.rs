@@ -79,6 +79,11 @@ impl ComposeFile {
 }
 
 impl ComposeService {
+    /// What `docker run IMAGE` starts.
+    pub(super) fn from_image(image: &str) -> Self {
+        Self { image: image.to_owned(), ..Self::default() }
+    }
+
     /// Returns true if both build the same image and run the same program in it.
     pub(super) fn runs_like(&self, other: &Self) -> bool {
         (&self.image, &self.build, &self.command, &self.environment)

@@ -7,17 +7,20 @@ mod third_party;
 
 use std::collections::BTreeSet;
 
+use mq_test_support::eventually;
 use mq_testkit::process::{workspace, workspace_binary};
 use seckill_demo::stack::process::Process;
 use tokio::net::TcpStream;
 
-use self::compose::ComposeFile;
+use self::compose::{ComposeFile, ComposeService};
 use self::containers::{IMAGES, UnpackedImages};
 use self::network::{ComposeNetworkNamespace, OUTSIDE};
 use self::third_party::ThirdPartyService;
 
 /// The container whose network all others share.
 const NETWORK: &str = "network";
+/// The containers' files may be in memory. Reserving 1 GiB there takes longer than the first send waits.
+const SMALL_LOG_FILES: &str = "mappedFileSizeCommitLog=67108864";
 
 #[test]
 #[ignore = "needs root and buildah"]
@@ -31,6 +34,18 @@ fn the_demo_image_serves_its_pages_on_published_ports() {
     in_own_network("docker/compose.yaml", visit_demo);
 }
 
+#[test]
+#[ignore = "needs root and buildah"]
+fn the_broker_image_without_users_starts_only_with_mq_insecure() {
+    in_own_network("docker/compose.broker.yaml", run_broker_without_users);
+}
+
+#[test]
+#[ignore = "needs root and buildah"]
+fn the_broker_image_enforces_the_user_that_its_volume_has() {
+    in_own_network("docker/compose.broker.yaml", run_broker_with_user);
+}
+
 fn in_own_network(file: &'static str, test: impl AsyncFnOnce(&ComposeFile) + Send + 'static) {
     let network = ComposeNetworkNamespace::create();
     // Only this thread enters it, so that other tests keep their network.
@@ -42,8 +57,44 @@ fn in_own_network(file: &'static str, test: impl AsyncFnOnce(&ComposeFile) + Sen
     containers.join().unwrap();
 }
 
+/// Starts the image as `docker run` does, without the choices of the compose file.
+async fn run_broker_without_users(compose: &ComposeFile) {
+    let images = UnpackedImages::build(compose);
+    images.set_for_broker(SMALL_LOG_FILES);
+    assert_refuses(&images, "checkback/mq").await;
+
+    let mut broker = ComposeService::from_image("checkback/mq");
+    broker.environment.insert("MQ_INSECURE".to_owned(), "true".to_owned());
+    let mut open = images.start("open".to_owned(), &broker);
+    images.until_others_can_start(&mut open, &broker).await;
+}
+
+async fn run_broker_with_user(compose: &ComposeFile) {
+    let images = UnpackedImages::build(compose);
+    images.set_for_broker(SMALL_LOG_FILES);
+    let broker = ComposeService::from_image("checkback/mq");
+    let add_user = ["mq", "user", "add", "admin", "--super"].map(Into::into).to_vec();
+    let status = images.program("add".to_owned(), &broker, add_user).start(images.log()).unwrap().wait().await.unwrap();
+    assert!(status.success(), "{}", images.logged());
+    let mut secured = images.start("secured".to_owned(), &broker);
+    images.until_others_can_start(&mut secured, &broker).await;
+    eventually("the banner has both modes", async || {
+        images.logged().contains("authentication enforcing, TLS enforcing")
+    })
+    .await;
+}
+
+/// Checks that the image ends with an error if it gets neither a command nor a variable.
+async fn assert_refuses(images: &UnpackedImages, image: &str) {
+    let mut process = images.start("refused".to_owned(), &ComposeService::from_image(image));
+    let status = eventually(format!("{image} ends"), async || process.try_wait().unwrap()).await;
+    assert!(!status.success(), "{}", images.logged());
+    eventually("the error names the choice", async || images.logged().to_lowercase().contains("insecure")).await;
+}
+
 async fn visit_demo(compose: &ComposeFile) {
     let images = UnpackedImages::build(compose);
+    assert_refuses(&images, "checkback/demo").await;
     let service = &compose.services["demo"];
     let mut demo = images.start("demo".to_owned(), service);
     let client = shop_platform::http::http_client_builder().no_proxy().build().unwrap();
@@ -74,8 +125,7 @@ async fn start_and_walk(compose: &ComposeFile) {
     for image in compose.own_images() {
         check_image(&images, image);
     }
-    // The containers' files may be in memory. Reserving 1 GiB there takes longer than the first send waits.
-    images.set_for_broker("mappedFileSizeCommitLog=67108864");
+    images.set_for_broker(SMALL_LOG_FILES);
     let _running = start(compose, &images).await;
     for port in [compose.services[NETWORK].published_ports(), alone.published_ports()].concat() {
         let connected = TcpStream::connect((OUTSIDE, port)).await;
@@ -115,6 +165,7 @@ fn check_image(images: &UnpackedImages, image: &str) {
     // Kubernetes can only verify a numeric user.
     let user = configuration["User"].as_str().unwrap().split(':').next().unwrap();
     assert!(user.parse::<u32>().is_ok_and(|user| user > 0), "{image} runs as {user:?}");
+    assert!(configuration["Volumes"].get("/var/lib/checkback").is_some(), "the data of {image} is in no volume");
     let program = image.rsplit('/').next().unwrap();
     assert_eq!(configuration["Labels"]["org.opencontainers.image.title"], program);
     let with_symbols = std::fs::metadata(workspace_binary(program).unwrap()).unwrap().len();
