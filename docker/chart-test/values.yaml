@@ -1,6 +1,7 @@
 # The test cluster has one small node, and its client, its S3 server and its database are outside.
 image: {repository: local/mq, pullPolicy: Never}
 log: {format: text}
+antiAffinity: {type: preferred}
 broker:
   settings: {mappedFileSizeCommitLog: 16777216, maxHashSlotNum: 10000, maxIndexNum: 100000, tieredStoreGroupCommitTimeout: 5000}
   storage: {size: 1Gi, className: local}

@@ -21,9 +21,10 @@ log:
   format: json
   level: info
 
-# With `required`, two replicas of a group or two name servers never share a node, so a group needs three nodes.
+# With `required`, two replicas of a group or two name servers never share a node, so the mode `group` needs a node for each
+# replica. `preferred` lets them share one, whose loss can then stop the group and lose messages.
 antiAffinity:
-  type: preferred
+  type: required
   topologyKey: kubernetes.io/hostname
 
 broker:

@@ -37,3 +37,19 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /* A rolling update would stop one of two peers on a node, and might find no other node for it. */}}
+{{- if and .Release.IsUpgrade (eq .Values.antiAffinity.type "required") }}
+{{- $podByPlace := dict }}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
+{{- $labels := .metadata.labels | default dict }}
+{{- $component := get $labels "app.kubernetes.io/component" }}
+{{- $isOurs := and (eq (get $labels "app.kubernetes.io/name") "checkback") (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) }}
+{{- if and $isOurs (has $component (list "broker" "namesrv")) .spec.nodeName }}
+{{- $place := list $component (get $labels "checkback/broker-name") .spec.nodeName | join "/" }}
+{{- if hasKey $podByPlace $place }}
+{{- fail (printf "%s and %s share the node %s, which antiAffinity.type=required forbids: move one of them to another node, or set antiAffinity.type=preferred" (get $podByPlace $place) .metadata.name .spec.nodeName) }}
+{{- end }}
+{{- $_ := set $podByPlace $place .metadata.name }}
+{{- end }}
+{{- end }}
+{{- end }}
