@@ -25,7 +25,8 @@ type Broker struct {
 	AccessKey string
 	// SecretKey is the user's secret. The default is $MQ_SECRET_KEY.
 	SecretKey Secret
-	// TLS turns TLS on. The default trusts the certificates in $MQ_CA_FILE. Without either, connections are plaintext.
+	// TLS turns TLS on. The default trusts the certificates in $MQ_CA_FILE, or else the system's if $MQ_TLS is "true".
+	// Without any of these, connections are plaintext.
 	TLS *tls.Config `json:"-"`
 	// DialOptions are applied after this package's own, for example to add interceptors.
 	DialOptions []grpc.DialOption `json:"-"`
@@ -56,6 +57,13 @@ func (b *Broker) applyDefaults() error {
 			return fmt.Errorf("MQ_CA_FILE names %s, which has no PEM certificate", file)
 		}
 	}
+	switch value := os.Getenv("MQ_TLS"); value {
+	case "", "false":
+	case "true":
+		b.TLS = cmp.Or(b.TLS, &tls.Config{})
+	default:
+		return fmt.Errorf("MQ_TLS must be true or false, not %q", value)
+	}
 	return nil
 }
 
@@ -81,7 +89,7 @@ func (b *Broker) validate() ([]resolver.Address, error) {
 		}
 		// A host that intercepts the connection could reuse the signatures.
 		if b.AccessKey != "" && b.TLS == nil && host != "localhost" && !net.ParseIP(host).IsLoopback() {
-			return nil, fmt.Errorf("credentials need a verified connection to %s: set Broker.TLS or MQ_CA_FILE", address)
+			return nil, fmt.Errorf("credentials need a verified connection to %s: set Broker.TLS, MQ_CA_FILE or MQ_TLS=true", address)
 		}
 		serverName := address
 		if b.TLS != nil && b.TLS.ServerName != "" {

@@ -56,6 +56,7 @@ func TestUnsetSettingComesFromTheEnvironment(t *testing.T) {
 		"MQ_ACCESS_KEY":    "need both",
 		"MQ_SECRET_KEY":    "need both",
 		"MQ_CA_FILE":       "read MQ_CA_FILE",
+		"MQ_TLS":           "true or false",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(name, "invalid")

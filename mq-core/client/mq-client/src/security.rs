@@ -11,6 +11,7 @@ use mq_net::{DEFAULT_NODE_NAME, TlsConnector};
 const ACCESS_KEY: &str = "MQ_ACCESS_KEY";
 const SECRET_KEY: &str = "MQ_SECRET_KEY";
 const SECRET_KEY_FILE: &str = "MQ_SECRET_KEY_FILE";
+const TLS: &str = "MQ_TLS";
 const CA_FILE: &str = "MQ_CA_FILE";
 const CERT_FILE: &str = "MQ_CERT_FILE";
 const KEY_FILE: &str = "MQ_KEY_FILE";
@@ -61,16 +62,16 @@ pub enum SecurityError {
     },
     /// Credentials would leave this machine unencrypted.
     #[error(
-        "credentials are sent without TLS only to loopback addresses; set MQ_CA_FILE to use TLS, or MQ_ALLOW_PLAINTEXT=true \
-         if the cluster has none (in code: `SecurityOptions::tls` or `allow_plaintext`)"
+        "credentials are sent without TLS only to loopback addresses; set MQ_CA_FILE or MQ_TLS=true to use TLS, or \
+         MQ_ALLOW_PLAINTEXT=true if the cluster has none (in code: `SecurityOptions::tls` or `allow_plaintext`)"
     )]
     Plaintext,
 }
 
 impl SecurityOptions {
     /// The variables that [`from_env`](Self::from_env) reads.
-    pub const VARIABLES: [&str; 8] =
-        [ACCESS_KEY, SECRET_KEY, SECRET_KEY_FILE, CA_FILE, CERT_FILE, KEY_FILE, NODE_NAME, ALLOW_PLAINTEXT];
+    pub const VARIABLES: [&str; 9] =
+        [ACCESS_KEY, SECRET_KEY, SECRET_KEY_FILE, TLS, CA_FILE, CERT_FILE, KEY_FILE, NODE_NAME, ALLOW_PLAINTEXT];
 
     /// Reads the options from the environment. A variable that is empty counts as not set, and a line break at its end is ignored.
     ///
@@ -78,14 +79,15 @@ impl SecurityOptions {
     /// |---|---|
     /// | `MQ_ACCESS_KEY` | the user's name |
     /// | `MQ_SECRET_KEY` or `MQ_SECRET_KEY_FILE` | the user's secret, or a file that contains it |
-    /// | `MQ_CA_FILE` | turns TLS on, and names the PEM file of the CAs to trust |
+    /// | `MQ_TLS` | `true` turns TLS on, and trusts the system's CAs |
+    /// | `MQ_CA_FILE` | turns TLS on whatever `MQ_TLS` says, and names the PEM file of the only CAs to trust |
     /// | `MQ_CERT_FILE`, `MQ_KEY_FILE`, `MQ_NODE_NAME` | a node's certificate and key, and the node name unless it is the default |
     /// | `MQ_ALLOW_PLAINTEXT` | `true` or `false`: see [`allow_plaintext`](Self::allow_plaintext) |
     ///
     /// # Errors
     ///
     /// [`SecurityError::Incomplete`] if a variable lacks its counterpart. [`SecurityError::Invalid`] if a file cannot be
-    /// used, or if `MQ_CA_FILE` is set without the cargo feature `tls`.
+    /// used, or if TLS is turned on without the cargo feature `tls`.
     pub fn from_env() -> Result<Self, SecurityError> {
         Self::from_variables(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
     }
@@ -105,16 +107,21 @@ impl SecurityOptions {
                 return Err(SecurityError::Incomplete { set, missing });
             }
         }
-        let allows_plaintext = match variable(ALLOW_PLAINTEXT).as_deref() {
-            None | Some("false") => false,
-            Some("true") => true,
-            Some(_) => return Err(invalid(ALLOW_PLAINTEXT, "the value must be true or false")),
+        let switch = |name: &'static str| match variable(name).as_deref() {
+            None | Some("false") => Ok(false),
+            Some("true") => Ok(true),
+            Some(_) => Err(invalid(name, "the value must be true or false")),
         };
+        let allows_plaintext = switch(ALLOW_PLAINTEXT)?;
         let credentials = match variable(ACCESS_KEY) {
             Some(access_key) => Some(Credentials::new(access_key, read_secret(&variable)?)),
             None => None,
         };
-        let tls = variable(CA_FILE).map(|ca| read_tls(&ca, &variable)).transpose()?;
+        let tls = match (variable(CA_FILE), switch(TLS)?) {
+            (Some(ca), _) => Some(read_tls(&ca, &variable)?),
+            (None, true) => Some(system_tls()?),
+            (None, false) => None,
+        };
         Ok(Self { credentials, tls, allows_plaintext })
     }
 
@@ -221,7 +228,20 @@ fn read_tls(ca: &str, variable: &impl Fn(&str) -> Option<String>) -> Result<Conn
     Ok(Connector::with_tls(tls))
 }
 
+#[cfg(feature = "tls")]
+fn system_tls() -> Result<Connector, SecurityError> {
+    TlsConnector::from_system_roots().map(Connector::with_tls).map_err(|error| invalid(TLS, error.to_string()))
+}
+
+#[cfg(not(feature = "tls"))]
+const NO_TLS: &str = "this program has no TLS; build it with the feature `tls` of txn-sdk or mq-client";
+
+#[cfg(not(feature = "tls"))]
+fn system_tls() -> Result<Connector, SecurityError> {
+    Err(invalid(TLS, NO_TLS))
+}
+
 #[cfg(not(feature = "tls"))]
 fn read_tls(_: &str, _: &impl Fn(&str) -> Option<String>) -> Result<Connector, SecurityError> {
-    Err(invalid(CA_FILE, "this program has no TLS; build it with the feature `tls` of txn-sdk or mq-client"))
+    Err(invalid(CA_FILE, NO_TLS))
 }

@@ -259,6 +259,8 @@ fn environment_is_complete_or_an_error() {
         (vec![("MQ_CA_FILE", file)], "MQ_CA_FILE: "),
         (vec![("MQ_CERT_FILE", file)], "but MQ_KEY_FILE is not"),
         (vec![("MQ_CERT_FILE", file), ("MQ_KEY_FILE", file)], "but MQ_CA_FILE is not"),
+        (vec![("MQ_TLS", "false")], "unsigned"),
+        (vec![("MQ_TLS", "yes")], "MQ_TLS: the value must be true or false"),
         (vec![("MQ_ALLOW_PLAINTEXT", "yes")], "true or false"),
     ] {
         let lookup = |name: &str| variables.iter().find(|(set, _)| *set == name).map(|(_, value)| (*value).to_owned());

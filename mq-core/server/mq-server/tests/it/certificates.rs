@@ -91,6 +91,26 @@ fn a_node_certificate_adds_the_first_user_of_separate_servers() {
     ));
 }
 
+#[test]
+fn mq_tls_trusts_the_cas_of_the_system_unless_a_ca_file_is_named() {
+    let operator = with_certificates();
+    operator.succeed("cert ca --dir @other");
+    let secret = operator.add_admin();
+    let mq = operator.up(NODE);
+    let line = format!("admin topic list -n {}", mq.address("name server"));
+    let [own, other] = ["certs/ca.pem", "other/ca.pem"].map(|name| operator.path(name).display().to_string());
+    let run = |system_cas: &str, ca_file: &str| {
+        let user = [("MQ_ACCESS_KEY", "admin"), ("MQ_SECRET_KEY", secret.as_str())];
+        let tls = [("MQ_TLS", "true"), ("SSL_CERT_FILE", system_cas), ("MQ_CA_FILE", ca_file)];
+        operator.run_with(&line, &[&user[..], &tls[..]].concat())
+    };
+    let (success, _, error) = run(&own, "");
+    assert!(success, "{error}");
+    for (success, _, error) in [run(&other, ""), run(&own, &other)] {
+        assert!(!success && error.contains("unknown CA"), "{error}");
+    }
+}
+
 #[tokio::test]
 async fn a_running_server_takes_a_renewed_certificate() {
     let operator = with_certificates();

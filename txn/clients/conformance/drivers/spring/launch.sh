@@ -6,6 +6,7 @@ set -euo pipefail
 decode() { printf '%b' "${1//%/\\x}"; }
 
 export CHECKBACK_ACCESSKEY=${MQ_ACCESS_KEY:-} CHECKBACK_SECRETKEY=${MQ_SECRET_KEY:-} CHECKBACK_TLSCAFILE=${MQ_CA_FILE:-}
+export CHECKBACK_TLSENABLED=${MQ_TLS:-false}
 
 build=$0-build
 # The first request also loads classes, and tests share the machine.

@@ -14,9 +14,15 @@ def _credential(variable: str) -> str:
 
 def _default_tls() -> ssl.SSLContext | None:
     path = os.environ.get("MQ_CA_FILE")
-    if not path:
+    switch = os.environ.get("MQ_TLS") or "false"
+    if switch not in ("true", "false"):
+        raise ValueError(f"MQ_TLS must be true or false, not {switch!r}")
+    if not path and switch == "false":
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if not path:
+        context.load_default_certs()
+        return context
     try:
         context.load_verify_locations(path)
     except OSError as error:
@@ -28,8 +34,8 @@ def _default_tls() -> ssl.SSLContext | None:
 class Broker:
     """Brokers' gRPC addresses (`host:port`, separated by `;`), with a user's credentials.
 
-    The defaults come from CHECKBACK_BROKER, MQ_ACCESS_KEY, MQ_SECRET_KEY and MQ_CA_FILE. `tls` is switched to HTTP/2,
-    so do not share it with an HTTP client. Raises ValueError for settings that are invalid or insecure.
+    The defaults come from CHECKBACK_BROKER, MQ_ACCESS_KEY, MQ_SECRET_KEY, MQ_CA_FILE and MQ_TLS. `tls` is switched to
+    HTTP/2, so do not share it with an HTTP client. Raises ValueError for settings that are invalid or insecure.
     """
 
     address: str = field(default_factory=lambda: os.environ.get("CHECKBACK_BROKER") or "127.0.0.1:8081")
@@ -50,7 +56,7 @@ class Broker:
                 raise ValueError("tls must verify the broker: pass ssl.create_default_context(cafile=...)")
             self.tls.set_alpn_protocols(["h2"])
         elif self.access_key and not all(_is_loopback(host) for host, _ in addresses):
-            raise ValueError(f"credentials for {self.address} need TLS: set tls or MQ_CA_FILE")
+            raise ValueError(f"credentials for {self.address} need TLS: set tls, MQ_CA_FILE or MQ_TLS=true")
 
 
 def parse_addresses(text: str) -> list[tuple[str, int]]:

@@ -110,10 +110,15 @@ final class BrokerClient {
         this.group = Resource.newBuilder().setName(options.group()).build();
         this.topic = Resource.newBuilder().setName(options.topic()).build();
         this.addresses = properties.brokerAddresses();
+        this.credentials = channelCredentials(properties);
+    }
+
+    private static ChannelCredentials channelCredentials(CheckbackProperties properties) {
+        if (!StringUtils.hasText(properties.tlsCaFile())) {
+            return properties.tlsEnabled() ? TlsChannelCredentials.create() : InsecureChannelCredentials.create();
+        }
         try {
-            this.credentials = StringUtils.hasText(properties.tlsCaFile())
-                    ? TlsChannelCredentials.newBuilder().trustManager(new File(properties.tlsCaFile())).build()
-                    : InsecureChannelCredentials.create();
+            return TlsChannelCredentials.newBuilder().trustManager(new File(properties.tlsCaFile())).build();
         } catch (IOException cause) {
             throw new CheckbackException("checkback.tls-ca-file: cannot read " + properties.tlsCaFile(), cause);
         }

@@ -16,7 +16,8 @@ import org.springframework.util.StringUtils;
  * @param group Producer group of the published messages, as given to the relay with --group.
  * @param accessKey Name of the broker's user.
  * @param secretKey Password of the broker's user.
- * @param tlsCaFile PEM file of the CA that signed the brokers' certificates. Setting it turns TLS on.
+ * @param tlsEnabled Whether to connect with TLS and trust the JVM's trust store, which has the public CAs.
+ * @param tlsCaFile PEM file of the CA that signed the brokers' certificates. Setting it turns TLS on, and replaces the trust store.
  * @param requestTimeout How long a consumer waits for the broker's response.
  * @param invisibleTime Time after which the broker delivers a message again after a failure or a crash.
  */
@@ -26,6 +27,7 @@ public record CheckbackProperties(
         @DefaultValue("default") String group,
         String accessKey,
         String secretKey,
+        @DefaultValue("false") boolean tlsEnabled,
         String tlsCaFile,
         @DefaultValue("3s") Duration requestTimeout,
         @DefaultValue("30s") Duration invisibleTime) {
@@ -49,8 +51,8 @@ public record CheckbackProperties(
         return Stream.of(broker.split(";")).map(String::strip).map(address -> {
             Assert.isTrue(address.matches("([\\w.-]+|\\[[\\w:.]+]):\\d{1,5}"), "checkback.broker: expected host:port, got " + address);
             boolean isLoopback = address.matches("(localhost|127(\\.\\d+){3}|\\[::1]):\\d+");
-            Assert.isTrue(isLoopback || !StringUtils.hasText(accessKey) || StringUtils.hasText(tlsCaFile),
-                    "credentials for " + address + " need TLS: set checkback.tls-ca-file");
+            Assert.isTrue(isLoopback || !StringUtils.hasText(accessKey) || tlsEnabled || StringUtils.hasText(tlsCaFile),
+                    "credentials for " + address + " need TLS: set checkback.tls-enabled or checkback.tls-ca-file");
             return URI.create("//" + address);
         }).toList();
     }

@@ -17,4 +17,12 @@ class CredentialsTest {
         assertEquals("shop", properties.accessKey());
         assertEquals(" secret ", properties.secretKey());
     }
+
+    @Test
+    void credentialsForAnotherMachineNeedNoCaFileWhenTlsIsEnabled() {
+        var source = new MapConfigurationPropertySource(Map.of("checkback.broker", "broker.example:8081",
+                "checkback.access-key", "shop", "checkback.secret-key", "secret", "checkback.tls-enabled", "true"));
+        var properties = new Binder(source).bind("checkback", CheckbackProperties.class).get();
+        assertEquals("broker.example", properties.brokerAddresses().get(0).getHost());
+    }
 }
