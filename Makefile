@@ -67,7 +67,7 @@ test: ## Tests the broker, transactions, the SDK on SQLite, the shop and the rep
 	$(built) cargo test $(small_tests) -- --ignored --test-threads 1 needs_redis::
 
 shell_scripts := txn/clients/conformance/releases/build-programs \
-	$(addprefix docker/,build-images build-packages chart-test/render list-dependencies test-packages deb/postinst deb/prerm deb/postrm)
+	$(addprefix docker/,build-images build-packages chart-test/render list-dependencies start-demo test-packages deb/postinst deb/prerm deb/postrm)
 
 lint: node_modules/.package-lock.json ## Runs the linter and the type checker of each language, and checks the API docs
 	@$(require) cargo shellcheck $(library_programs)

@@ -45,7 +45,7 @@ impl Exposure {
         {
             bail!(
                 "the {what} cannot listen on {ip} without --insecure: {risk}. {}Use a loopback address, or pass --insecure if you \
-                 trust the network",
+                 trust the network. MQ_INSECURE=true does the same as that flag",
                 self.advice
             );
         }

@@ -48,8 +48,8 @@ pub(crate) fn up_exposure(options: &UpOptions, config: &BrokerConfig, has_users:
     let nodes = if options.nodes == 1 { String::new() } else { format!(" --nodes {}", options.nodes) };
     let brokers = if options.brokers == 1 { String::new() } else { format!(" --brokers {}", options.brokers) };
     let advice = format!(
-        "These two commands start it with authentication and TLS:\n\n    mq user add admin --super{flags}\n    \
-         mq up --bind {}{nodes}{brokers}{flags}\n",
+        "These two commands start it with authentication and TLS (in containers, give both the same volume):\n\n    \
+         mq user add admin --super{flags}\n    mq up --bind {}{nodes}{brokers}{flags}\n",
         config.bind_address
     );
     exposure_with(&options.security, &config.security_settings, has_users, &advice)

@@ -121,6 +121,7 @@ fn a_network_address_needs_both_modes_enforcing_or_insecure() {
         (false, "", "", Ok(OPEN)),
         (true, "", "", Ok(SECURED)),
         (false, "", "--bind 0.0.0.0", Err("mq user add admin --super")),
+        (false, "", "--bind 0.0.0.0", Err("MQ_INSECURE=true")),
         (false, "tlsMode=enforcing", "--bind 0.0.0.0", Err("authentication is disabled")),
         (false, "", "--bind 0.0.0.0 --insecure", Ok(OPEN)),
         (true, "", "--bind 0.0.0.0", Ok(SECURED)),
