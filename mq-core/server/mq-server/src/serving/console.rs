@@ -36,6 +36,9 @@ pub(crate) struct ConsoleArguments {
     /// Reject all changes, even those from this machine.
     #[arg(long)]
     read_only: bool,
+    /// Connect to the cluster with TLS, and trust the system's CAs.
+    #[arg(long)]
+    tls: bool,
     /// Connect to the cluster with TLS, and trust the CAs in this file [default: the certificate of a server on this machine].
     #[arg(long, value_name = "FILE", env = "MQ_CA_FILE")]
     tls_ca: Option<PathBuf>,
@@ -51,9 +54,10 @@ pub(crate) struct ConsoleArguments {
 
 pub(crate) async fn run(arguments: &ConsoleArguments) -> Result<()> {
     let shutdown = mq_net::shutdown_on_signals(mq_net::SignalPolicy::ExitOnSecondSignal)?;
-    let ConsoleArguments { namesrv, port, bind, read_only, tls_ca, tls_cert, tls_key, exposure } = arguments;
+    let ConsoleArguments { namesrv, port, bind, read_only, tls, tls_ca, tls_cert, tls_key, exposure } = arguments;
     let tls = match tls_ca {
         Some(ca) => Some(TlsConnector::from_ca_file(ca)?),
+        None if *tls => Some(TlsConnector::from_system_roots()?),
         None => find_saved_server(namesrv).await?.map(|server| server.tls),
     };
     let options = ConsoleOptions {

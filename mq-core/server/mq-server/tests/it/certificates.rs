@@ -111,6 +111,14 @@ fn mq_tls_trusts_the_cas_of_the_system_unless_a_ca_file_is_named() {
     }
 }
 
+#[test]
+fn the_console_needs_the_cas_of_the_system_with_mq_tls() {
+    let variables = [("MQ_TLS", "true"), ("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", "")];
+    // It may not listen on this address, so it also ends if it ignores the variable.
+    let (success, _, error) = Operator::new().run_with("console --bind 0.0.0.0", &variables);
+    assert!(!success && error.contains("no trusted root certificates"), "{error}");
+}
+
 #[tokio::test]
 async fn a_running_server_takes_a_renewed_certificate() {
     let operator = with_certificates();
