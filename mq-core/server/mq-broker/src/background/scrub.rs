@@ -35,7 +35,7 @@ pub fn verify_store(config: &BrokerConfig) -> Result<VerifyReport, ScrubError> {
     let mut report = mq_store::verify(backend.clone(), &options)?;
     let timers = timer_options(config);
     let fits = |entry: &_, stored: &_| timers::fits(entry, stored, timers.precision_ms);
-    mq_store::verify_timers(backend, &options, &timers, fits, &mut report)?;
+    mq_store::verify_timers(backend, &options, &timers, fits, timers::is_copy, &mut report)?;
     check_tables(&config.config_directory(), &mut report)
         .map_err(|error| ScrubError::Config { path: config.config_directory().display().to_string(), error })?;
     if let Err(error) = read_user_table(&config.store_root) {

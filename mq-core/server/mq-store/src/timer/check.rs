@@ -1,11 +1,12 @@
 //! Checks wheel and timer log of a stopped store without changing them. Every waiting entry of the log has to be in the
-//! chain of its slot, and the wheel has to point to it.
+//! chain of its slot, and the wheel has to point to it. A slot may be empty before its time if its messages were appended
+//! again, which leaves their old entries in the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use mq_protocol::ids::UnixMillis;
+use mq_protocol::ids::{LogOffset, UnixMillis};
 
 use super::checkpoint::{self, LoadedTimerCheckpoint};
 use super::entry::{BYTES, TimerEntry};
@@ -30,15 +31,29 @@ struct ExpectedTimerSlot {
     counted: Option<WheelSlot>,
     /// Some of its entries were in files that were removed.
     cut: bool,
+    /// The message of its last entry. The broker handles a slot's messages in order before it empties the slot.
+    last_message: LogOffset,
 }
 
-/// `waits` says whether a waiting record belongs to an entry. After an unclean end, slots may be empty or contain later
-/// entries than the checkpoint counts.
+impl ExpectedTimerSlot {
+    /// `later` is the slot after the entry to which `found` points, if the checkpoint does not count that entry.
+    fn matches(&self, found: WheelSlot, later: Option<WheelSlot>) -> bool {
+        [self.counted, later].into_iter().flatten().any(|expected| {
+            let from_start = (found.first, found.count) == (expected.first, expected.count);
+            found.last == expected.last && (from_start || self.cut)
+        })
+    }
+}
+
+/// `waits` says whether a waiting record belongs to an entry. `without_copy` returns those of the given messages that are
+/// in the commit log and were not appended again. After an unclean end, slots may be empty or contain later entries than
+/// the checkpoint counts.
 pub(crate) fn check(
     backend: &Arc<dyn Backend>,
     options: &TimerOptions,
     clean: bool,
     mut waits: impl FnMut(&TimerEntry) -> Result<bool, DiskError>,
+    without_copy: impl FnOnce(Vec<LogOffset>) -> Result<BTreeSet<LogOffset>, DiskError>,
     mut on_fault: impl FnMut(TimerVerifyFinding),
 ) -> Result<(), DiskError> {
     let options = &options.with_detected_lengths(&**backend)?;
@@ -86,14 +101,15 @@ pub(crate) fn check(
         }
         let before = expected.get(&entry.slot);
         let cut = before.map_or(linked.previous.is_some_and(|previous| previous < start), |before| before.cut);
-        // A slot that was fired may be used again if the clock went back.
+        // The wheel on disk keeps a slot until the next save, even if the slot was emptied and used again.
+        let counted = before.and_then(|before| before.counted);
+        // A slot is used again after its messages were appended again, or after it was fired and the clock went back.
         let before = if linked.previous.is_some() { before } else { None };
         let slot = slot_with_entry(before.map(|before| before.slot), entry, at);
         if at >= log_end {
             // The crash came before the checkpoint was saved, and before or after the wheel was.
             later.insert(at, slot);
-            let counted = before.and_then(|before| before.counted);
-            expected.insert(entry.slot, ExpectedTimerSlot { slot, counted, cut });
+            expected.insert(entry.slot, ExpectedTimerSlot { slot, counted, cut, last_message: entry.log_offset });
             return;
         }
         let chained = before.map_or(cut || linked.previous.is_none(), |one| linked.previous == Some(one.slot.last));
@@ -107,7 +123,8 @@ pub(crate) fn check(
             let (path, at) = log::position(at, options.log_file_bytes);
             fault(&path, Some(at..at + BYTES as u64), format!("the entry {what}"));
         }
-        expected.insert(entry.slot, ExpectedTimerSlot { slot, counted: Some(slot), cut });
+        expected
+            .insert(entry.slot, ExpectedTimerSlot { slot, counted: Some(slot), cut, last_message: entry.log_offset });
     })?;
     failed.map_or(Ok(()), Err)?;
     if log.end() < log_end {
@@ -119,13 +136,12 @@ pub(crate) fn check(
     wheel.for_each(|slot| {
         found.insert(slot.time, slot);
     })?;
+    let emptied = expected.iter().filter(|(time, _)| clean && !found.contains_key(*time));
+    let lost = without_copy(emptied.map(|(_, one)| one.last_message).collect())?;
     for (time, one) in &expected {
         let whole = match found.remove(time) {
-            Some(slot) => [one.counted, later.get(&slot.last).copied()].into_iter().flatten().any(|expected| {
-                let from_start = (slot.first, slot.count) == (expected.first, expected.count);
-                slot.last == expected.last && (from_start || one.cut)
-            }),
-            None => !clean || one.counted.is_none(),
+            Some(slot) => one.matches(slot, later.get(&slot.last).copied()),
+            None => !lost.contains(&one.last_message),
         };
         if !whole {
             fault(wheel::PATH, Some(wheel.bytes_of(*time)), format!("the slot of {time} does not match its entries"));

@@ -207,9 +207,21 @@ fn assert_whole(backend: &(impl Backend + Clone + 'static), closed: bool, case: 
         file.write_at(0, b"1234").unwrap();
     }
     let mut report = VerifyReport::default();
-    verify_timers(Arc::new(backend.clone()), &manual(), &OPTIONS, |_, _| false, &mut report).unwrap();
+    verify_timers(Arc::new(backend.clone()), &manual(), &OPTIONS, |_, _| false, |_, _| false, &mut report).unwrap();
     assert_eq!(report.findings, [], "{case}");
     marks.iter().for_each(|path| backend.remove(path).unwrap());
+}
+
+#[test]
+fn slot_that_was_emptied_and_used_again_before_a_crash_is_no_damage() {
+    let backend = CrashBackend::new();
+    let (mut index, ..) = open(&backend).unwrap();
+    let slot = index.slot_of(NOW);
+    link(&mut index, &[entry(slot.0, 1)]).unwrap();
+    assert!(index.save(progress(slot.0, 1), NOW).unwrap());
+    index.clear(slot);
+    link(&mut index, &[entry(slot.0, 2)]).unwrap();
+    assert_whole(&backend, false, "the wheel on disk has the first entry");
 }
 
 fn operations(seed: u64) -> u64 {

@@ -113,6 +113,15 @@ pub(crate) fn fits(entry: &TimerEntry, stored: &StoredMessage, precision_ms: i64
     entry.deletes == timer.deletes && entry.rolls == (entry.slot.0 != slot)
 }
 
+/// Returns true if a roll or a delivery has made `later` from `waiting`.
+pub(crate) fn is_copy(later: &Message, waiting: &Message) -> bool {
+    let rolls = |message: &Message| message.property(name::TIMER_ROLL_TIMES).and_then(|text| text.parse::<u64>().ok());
+    let identity = [name::TIMER_OUT_MS, name::REAL_TOPIC, name::UNIQ_KEY, name::TIMER_DELETE_KEY];
+    identity.into_iter().all(|key| later.property(key) == waiting.property(key))
+        && later.body == waiting.body
+        && (later.topic != topic::TIMER || rolls(later) > rolls(waiting))
+}
+
 /// Returns the identity of the recalled message within its slot. Apache's recall carries only the key, or `topic+key`
 /// before 5.4.
 pub(super) fn deleted_by(deleting: &Message) -> Option<MessageFingerprint> {

@@ -12,6 +12,10 @@ use crate::security::Operator;
 /// Starts the servers on the fixture's stores.
 pub(super) fn continued(topology: Topology, fixture: &Path) {
     let operator = tarball::unpack(topology, fixture);
+    if topology.has_archive {
+        // The release has emptied slots of timers that it appended again. Their time passes while the broker runs.
+        topology.verify_stores(&operator);
+    }
     let released_keys = json_keys(&operator.path("store"));
     topology.run(&operator, |clients| {
         contents::check_state_outside_the_log(clients);
@@ -24,11 +28,9 @@ pub(super) fn continued(topology: Topology, fixture: &Path) {
     let dropped: Vec<_> = released_keys.difference(&keys).collect();
     assert!(dropped.is_empty(), "this release has dropped these keys of these files: {dropped:?}");
     if topology.has_archive {
-        // `mq store verify` can report the former slot of a timer that was appended again as damage.
         verify_archive(&operator);
-    } else {
-        topology.verify_stores(&operator);
     }
+    topology.verify_stores(&operator);
 }
 
 /// Starts the broker on a store that is restored from the fixture's archive alone.

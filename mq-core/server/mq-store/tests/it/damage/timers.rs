@@ -4,7 +4,7 @@ use mq_protocol::ids::LogOffset;
 use mq_store::timer::{
     TimerEntry, TimerError, TimerIndex, TimerOptions, TimerProgress, TimerRecoveryOutcome, TimerSlotMessageCount,
 };
-use mq_store::{VerifyReport, verify_timers};
+use mq_store::{VerifyFinding, VerifyReport, verify_timers};
 
 use super::*;
 
@@ -43,6 +43,21 @@ fn prepare_timers() -> CrashBackend {
     backend.crash(CrashMode::Keep, 0)
 }
 
+/// A copy of a waiting message has its body, in the topic `copies`.
+fn scrub(backend: &CrashBackend) -> Vec<VerifyFinding> {
+    let mut report = VerifyReport::default();
+    verify_timers(
+        Arc::new(backend.clone()),
+        &options(),
+        &TIMERS,
+        waits,
+        |later, waiting| &*later.topic == "copies" && later.body == waiting.body,
+        &mut report,
+    )
+    .unwrap();
+    report.findings
+}
+
 type PendingTimers = (TimerProgress, Vec<(TimerSlotMessageCount, Vec<TimerEntry>)>);
 
 /// The waiting messages of each slot and the progress. An error if a start rebuilds the wheel.
@@ -68,11 +83,6 @@ fn waiting(backend: &CrashBackend) -> Result<PendingTimers, TimerError> {
 fn no_damage_to_the_timers_goes_unnoticed_and_changes_what_waits() {
     let cases: u64 = std::env::var("DAMAGE_CASES").map_or(250, |cases| cases.parse().unwrap());
     let whole = prepare_timers();
-    let scrub = |backend: &CrashBackend| {
-        let mut report = VerifyReport::default();
-        verify_timers(Arc::new(backend.clone()), &options(), &TIMERS, waits, &mut report).unwrap();
-        report.findings
-    };
     assert_eq!(scrub(&whole), []);
     let expected = waiting(&whole.crash(CrashMode::Keep, 0)).unwrap();
     assert_eq!(expected.1.len(), 31);
@@ -111,4 +121,23 @@ fn checkpoint_that_points_behind_the_timer_log_makes_the_start_rebuild_the_wheel
     backend.open("config/timercheck").unwrap().write_at(log_end_at, &(1u64 << 40).to_be_bytes()).unwrap();
     let (_, _, start) = TimerIndex::open(Arc::new(backend), TIMERS, NOW).unwrap();
     assert_eq!(start, TimerRecoveryOutcome::Lost);
+}
+
+#[test]
+fn slot_that_is_empty_before_its_time_is_damage_until_its_messages_are_appended_again() {
+    let backend = prepare_timers();
+    let slot = UnixMillis(NOW.0 + 20_000);
+    let (mut index, progress, _) = TimerIndex::open(Arc::new(backend.clone()), TIMERS, NOW).unwrap();
+    let mut bodies = Vec::new();
+    index.walk(slot, |entry| bodies.push(format!("{} {} {}", slot.0, entry.rolls, entry.deletes))).unwrap();
+    index.clear(slot);
+    assert!(index.save(progress, NOW).unwrap());
+    assert_eq!(scrub(&backend).len(), 1);
+
+    let store = open_at(&backend).unwrap();
+    for body in bodies {
+        append(&store, vec![message("copies", 0, body)]);
+    }
+    store.close().unwrap();
+    assert_eq!(scrub(&backend.crash(CrashMode::Keep, 0)), []);
 }

@@ -192,3 +192,19 @@ fn roll_appends_only_old_slots_within_its_estimate() {
     assert_eq!(fixture.store.scan(before).count(), 3, "the marker, the timer and its recall");
     assert!(fixture.store.end() <= before.plus(estimate));
 }
+
+#[test]
+fn roll_counts_as_a_copy_of_its_own_timer_only() {
+    let (backend, clock, config) = memory();
+    let mut fixture = TimerFixture::open(backend, &clock, config.path()).unwrap();
+    let start = fixture.store.end();
+    fixture.send("rolled", 10).unwrap();
+    let end = fixture.store.end();
+    fixture.send("other", 11).unwrap();
+    fixture.turn().unwrap();
+    fixture.timers.request_roll(end);
+    fixture.turn_until_idle().unwrap();
+    let log: Vec<Message> = fixture.store.scan(start).map(|stored| stored.unwrap().message).collect();
+    let copies_of = |waiting: &Message| log.iter().filter(|later| message::is_copy(later, waiting)).count();
+    assert_eq!([copies_of(&log[0]), copies_of(&log[1])], [1, 0]);
+}
