@@ -32,6 +32,8 @@ pub struct S3Object {
 
 impl S3Server {
     pub const BUCKET: &str = "archive";
+    /// The server also takes a bucket's name from a host name that ends in this.
+    pub const DOMAIN: &str = "s3.localhost";
     pub const REGION: &str = "us-east-1";
     pub const ACCESS_KEY: &str = "test-access";
     pub const SECRET_KEY: &str = "test-secret";
@@ -53,6 +55,7 @@ impl S3Server {
         command.args(["-logtostderr", "server", "-dir=.", "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
         command.args(["-ip=127.0.0.1", "-master.telemetry=false", "-s3", "-s3.iam=false", "-s3.port.iceberg=0"]);
         command.args(["-master.volumeSizeLimitMB=1024", "-volume.max=100", "-volume.minFreeSpace=0"]);
+        command.arg(format!("-s3.domainName={}", Self::DOMAIN));
         let mut sockets = Vec::new();
         for (name, pair) in COMPONENTS.iter().zip(ports.chunks(2)) {
             command.args([format!("-{name}.port={}", pair[0]), format!("-{name}.port.grpc={}", pair[1])]);

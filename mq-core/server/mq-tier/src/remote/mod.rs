@@ -9,3 +9,7 @@ pub(crate) mod location;
 mod object_store_client;
 pub(crate) mod objects;
 pub(crate) mod part_index;
+#[cfg(feature = "s3")]
+mod s3_client;
+#[cfg(feature = "s3")]
+mod s3_endpoint;

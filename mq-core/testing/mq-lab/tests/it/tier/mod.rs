@@ -2,6 +2,7 @@
 
 mod clients;
 mod faults;
+mod hosted;
 
 use std::net::SocketAddr;
 use std::ops::Range;
