@@ -22,6 +22,8 @@ use crate::publisher::ChangePublisher;
 const PORT: u16 = 5432;
 /// Another connection reads the replication slot.
 const SLOT_IS_IN_USE: &str = "SQLSTATE 55006";
+/// The role may not replicate. Only the server's response shows that, because hosted services grant the right in their own ways.
+const INSUFFICIENT_PRIVILEGE: &str = "SQLSTATE 42501";
 /// How long `next` waits for a transaction. Keepalives do not extend it, because gathered changes wait meanwhile.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Changes, and transactions, that one batch joins if they are there already.
@@ -93,9 +95,10 @@ impl ChangeSource for PostgresSource {
         self.db.execute_unprepared(&drop).await?;
         let config = with_tunnel(self.config.clone(), &self.server).await?;
         // The new slot has a snapshot of the moment at which it begins. It lasts as long as this connection is idle.
-        let mut client = ReplicationClient::connect_gated(config).await.map_err(stream_error)?;
+        let mut client =
+            ReplicationClient::connect_gated(config).await.map_err(|error| stream_error(error, &self.settings.role))?;
         let create = format!("CREATE_REPLICATION_SLOT {slot} LOGICAL pgoutput EXPORT_SNAPSHOT");
-        let created = client.simple_query(&create).await.map_err(stream_error)?;
+        let created = client.simple_query(&create).await.map_err(|error| stream_error(error, &self.settings.role))?;
         let text = |column: usize| {
             let value = created.first().and_then(|row| row.get(column)?.as_ref());
             let value = value.ok_or_else(|| FeedError::Stream("the server did not describe the new slot".to_owned()));
@@ -135,8 +138,9 @@ impl ChangeSource for PostgresSource {
         self.open = None;
         self.position = saved;
         let config = with_tunnel(self.config.clone().with_start_lsn(saved), &self.server).await?;
-        let mut client = ReplicationClient::connect(config).await.map_err(stream_error)?;
-        client.wait_started().await.map_err(stream_error)?;
+        let mut client =
+            ReplicationClient::connect(config).await.map_err(|error| stream_error(error, &self.settings.role))?;
+        client.wait_started().await.map_err(|error| stream_error(error, &self.settings.role))?;
         self.client = Some(client);
         Ok(())
     }
@@ -154,7 +158,7 @@ impl ChangeSource for PostgresSource {
                 client.recv().now_or_never()
             };
             let Some(event) = event else { break };
-            match event.map_err(stream_error)?.ok_or_else(closed)? {
+            match event.map_err(|error| stream_error(error, &self.settings.role))?.ok_or_else(closed)? {
                 ReplicationEvent::Begin { .. } => self.open = Some(Vec::new()),
                 ReplicationEvent::XLogData { data, .. } => {
                     let message = self.parser.parse_wal_message_bytes(data);
@@ -287,9 +291,12 @@ fn version_changed() -> FeedError {
     ))
 }
 
-fn stream_error(error: PgWireError) -> FeedError {
+fn stream_error(error: PgWireError, role: &str) -> FeedError {
     match error {
         PgWireError::Server(text) if text.contains(SLOT_IS_IN_USE) => FeedError::ConcurrentWriter,
+        PgWireError::Server(text) if text.contains(INSUFFICIENT_PRIVILEGE) => FeedError::Stream(format!(
+            "{text}: run ALTER ROLE \"{role}\" REPLICATION, or on Amazon RDS, GRANT rds_replication TO \"{role}\""
+        )),
         error => FeedError::Stream(error.to_string()),
     }
 }

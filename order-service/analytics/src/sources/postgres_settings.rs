@@ -14,7 +14,6 @@ pub(super) const SETTINGS_QUERY: &str = "SELECT json_build_object(
     'database', current_database(),
     'role', current_user,
     'wal_level', current_setting('wal_level'),
-    'may_replicate', (SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = current_user),
     'timeline', CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END,
     'publication', (
         SELECT json_build_object(
@@ -40,7 +39,6 @@ pub(super) struct PostgresSettings {
     pub(super) database: String,
     pub(super) role: String,
     wal_level: String,
-    may_replicate: bool,
     /// A standby has none.
     timeline: Option<String>,
     publication: Option<Publication>,
@@ -105,8 +103,6 @@ impl PostgresSettings {
     fn obstacle(&self) -> Option<String> {
         if self.timeline.is_none() {
             Some("the server is a standby: name the primary in SOURCE_URL".to_owned())
-        } else if !self.may_replicate {
-            Some(format!("the role may not replicate: run ALTER ROLE \"{}\" REPLICATION", self.role))
         } else if self.tables.len() < SourceTable::ALL.len() {
             Some(
                 "the role does not find orders and order_items: start the order service, and grant USAGE on its schema"

@@ -79,6 +79,25 @@ async fn feed_names_what_its_user_lacks(kind: DatabaseKind) {
     }
 }
 
+/// On Amazon RDS, a member of `rds_replication` replicates, although the catalog shows no attribute that allows it. PostgreSQL
+/// itself has no such role, so a view hides the attribute.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn feed_starts_when_its_role_replicates_without_the_attribute() {
+    let source = OrderServer::start(DatabaseKind::Postgres, &[]).await;
+    let url = source.create_feed_user().await;
+    let hide_attribute = [
+        "CREATE VIEW public.pg_roles AS SELECT oid, rolname, rolsuper, false AS rolreplication FROM pg_catalog.pg_roles",
+        "GRANT SELECT ON public.pg_roles TO feed",
+        "ALTER ROLE feed SET search_path = public, pg_catalog",
+    ];
+    execute(&source.db, &hide_attribute).await;
+    let store = new_store().await;
+    let feed = AnalyticsProcess::start(&url, &store).await;
+    feed.compare_rows(&source.db, &store).await;
+    feed.kill().await;
+}
+
 /// For each right: the statement that takes it away, the one that gives it back, and what the error says.
 fn rights(kind: DatabaseKind) -> Vec<[String; 3]> {
     let privilege = |(name, scope): (&str, &str)| {
