@@ -173,12 +173,12 @@ async fn price(context: &OrderContext, user_id: &str, new: &NewOrder) -> Result<
     Ok(Order { row, items })
 }
 
-/// Returns what a coupon takes off the total. It leaves either nothing to pay, or at least the gateway's minimum.
+/// Returns what a coupon takes off the total. It leaves either nothing to pay, or an amount that the gateway charges on any account.
 fn payable_discount(total_minor: i64, coupon_minor: i64, currency: &str) -> i64 {
     if coupon_minor >= total_minor {
         return total_minor;
     }
-    (total_minor - gateway::minimum_charge_minor(currency)).clamp(0, coupon_minor)
+    (total_minor - gateway::convertible_charge_minor(currency)).clamp(0, coupon_minor)
 }
 
 /// Rejects an amount that is neither free nor high enough for the gateway.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mq_admin::Admin;
 use mq_client::ClientOptions;
 use mq_test_support::{eventually, matching};
+use order_service::orders::products::{NewProduct, Products};
 use order_service::orders::reader::Order;
 use order_service::orders::tables::{OrderState, PaymentState, payment};
 use sea_orm::{ConnectionTrait, EntityTrait, QuerySelect};
@@ -133,7 +134,27 @@ async fn coupon_leaves_the_gateways_minimum_to_pay() {
     shop.orders_db.execute_unprepared(coupon).await.unwrap();
     let order = shop.place_items("ann", "k", json!({ "items": [{ "product": "cup" }], "coupon": "large" })).await.row;
     assert_eq!(shop.pay_by(CARD, "ann", &order.id).await.status(), 202);
-    assert_eq!((order.discount_minor, shop.gateway_balance().await), (650, 50));
+    assert_eq!((order.discount_minor, shop.gateway_balance().await), (600, 100));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn coupon_leaves_an_amount_that_an_account_in_dollars_can_charge() {
+    let shop = TestShop::open().await;
+    // Each currency has a rate that is bad for the shop, in minor units for 1 USD.
+    for (currency, per_dollar) in [("GBP", 100), ("JPY", 200), ("INR", 12_000)] {
+        let product =
+            NewProduct { name: "Tea".into(), price_minor: 50_000, currency: Some(currency.into()), total_units: 1 };
+        let id = currency.to_lowercase();
+        Products::new(shop.orders_db.clone()).put(&id, product).await.unwrap();
+        let coupon = format!(
+            "INSERT INTO coupons (id, user_id, amount_minor, currency, expires_ms, earned_by)
+             VALUES ('{id}', 'ann', 49999, '{currency}', 4000000000000, '{id}')"
+        );
+        shop.orders_db.execute_unprepared(&coupon).await.unwrap();
+        let order = shop.place_items("ann", &id, json!({ "items": [{ "product": id }], "coupon": id })).await.row;
+        let cents = order.amount_minor * 100 / per_dollar;
+        assert!((50..=150).contains(&cents), "{currency}: {cents} cents");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

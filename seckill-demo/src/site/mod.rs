@@ -81,7 +81,9 @@ impl DemoSite {
             buying_commands: commands.flash_sale(),
             console_url: format!("http://{console}/"),
             suggested_load: LoadRequest::for_this_machine(),
-            minimum_charge_minor: shop_platform::gateway::minimum_charge_minor(shop_platform::money::DEFAULT_CURRENCY),
+            minimum_charge_minor: shop_platform::gateway::convertible_charge_minor(
+                shop_platform::money::DEFAULT_CURRENCY,
+            ),
         };
         let admin = Admin::new(ClientOptions::new(stack.at.name_server.to_string()))?;
         Ok(Self {

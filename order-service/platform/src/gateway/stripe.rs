@@ -31,7 +31,8 @@ const PAGE_SIZE: &str = "100";
 /// Stripe counts these currencies in other units than ISO 4217 does, so an amount would be off by a factor of 100.
 const UNSUPPORTED_CURRENCIES: [&str; 3] = ["ISK", "MGA", "UGX"];
 
-/// Returns [the smallest amount that Stripe charges](https://docs.stripe.com/currencies#minimum-and-maximum-charge-amounts).
+/// Returns [the smallest amount that Stripe charges](https://docs.stripe.com/currencies#minimum-and-maximum-charge-amounts)
+/// on an account that settles in this currency.
 pub fn minimum_charge_minor(currency: &str) -> i64 {
     match currency {
         "GBP" => 30,
@@ -46,6 +47,30 @@ pub fn minimum_charge_minor(currency: &str) -> i64 {
         "HUF" => 17_500,
         // This is right for USD, EUR, JPY and several others. Add your currency if it needs more.
         _ => 50,
+    }
+}
+
+/// Returns an amount that Stripe charges whatever currency the account settles in.
+///
+/// Stripe converts a charge to that currency, and applies its minimum there. So 0.30 GBP is too little for an account in USD. The
+/// minimums are worth up to about 0.70 USD, and these amounts about 1 USD, which leaves room for exchange rates to move.
+pub fn convertible_charge_minor(currency: &str) -> i64 {
+    match currency {
+        "CAD" | "SGD" => 140,
+        "AUD" | "NZD" | "JPY" => 170,
+        "AED" | "MYR" | "PLN" | "RON" => 450,
+        // This is enough for an account in USD, EUR, GBP or HKD.
+        "CNY" => 500,
+        "BRL" | "DKK" => 700,
+        "HKD" => 800,
+        "NOK" | "SEK" => 1_100,
+        "KRW" => 1_500,
+        "CZK" | "MXN" => 2_200,
+        "THB" | "TWD" => 3_500,
+        "INR" => 9_000,
+        "HUF" => 35_000,
+        // This is right for USD, EUR, GBP and CHF. Add your currency if it needs more.
+        _ => 100,
     }
 }
 
