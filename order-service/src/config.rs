@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use mq_client::UnixMillis;
 use mq_net::Listener;
 use shop_platform::access::AccessControl;
 use shop_platform::arguments::{GatewayArgs, ListenArgs, ReadinessProbeArgs};
@@ -66,9 +67,9 @@ pub struct MigrateArgs {
 #[derive(Debug, Args)]
 pub struct RepublishArgs {
     pub service: PublishingService,
-    /// Publish what has changed at this time or later, such as 2026-11-21T12:00:00Z.
-    #[arg(long, value_name = "TIME")]
-    pub since: jiff::Timestamp,
+    /// Publish what has changed at this time or later, such as 2026-11-21T12:00:00Z or 2h (ago). It takes the forms that `mq` takes.
+    #[arg(long, value_name = "TIME", value_parser = mq_admin::time::parse_time)]
+    pub since: UnixMillis,
     /// The service's database.
     #[arg(long, env = "DATABASE_URL")]
     pub database_url: String,

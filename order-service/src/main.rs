@@ -99,7 +99,7 @@ async fn republish(args: RepublishArgs) -> anyhow::Result<()> {
     };
     let db = database::connect(&args.database_url).await?;
     let txn = publisher::connect(&args.namesrv_addr, &db, args.publishing.into(), group, topics).await?;
-    let republisher = Republisher { txn, since_ms: args.since.as_millisecond() };
+    let republisher = Republisher { txn, since_ms: args.since.0 };
     let published = match args.service {
         PublishingService::Orders => Box::pin(republisher.orders(Duration::from_secs(args.close_after_seconds))).await,
         PublishingService::Logistics => Box::pin(republisher.logistics()).await,

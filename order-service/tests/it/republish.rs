@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use clap::Parser;
 use mq_admin::Admin;
 use mq_client::ClientOptions;
 use mq_testkit::cluster::{Cluster, ClusterOptions, create_topics};
+use order_service::config::{Cli, ShopCommand};
 use order_service::orders::service::{GROUP, PUBLISHED_TOPICS};
 use order_service::republish::Republisher;
 use serde_json::json;
@@ -43,5 +45,22 @@ async fn each_order_of_the_time_span_gets_the_message_of_its_state_again() {
     ] {
         let find = async || admin.all_messages_by_key(topic, &order, 9).await.ok()?.pop();
         assert_eq!(mq_test_support::eventually(format!("{topic} has order {order}"), find).await.tags(), tag);
+    }
+}
+
+#[test]
+fn since_takes_each_form_of_a_plausible_time() {
+    for (text, expected_ms) in [
+        ("2023-11-14T22:13:20Z", Some(1_700_000_000_000)),
+        ("1700000000", Some(1_700_000_000_000)),
+        ("1970-01-01T00:00:00Z", None),
+        ("2612-05-02T00:00:00Z", None),
+    ] {
+        let words = ["order-service", "republish", "logistics", "--database-url", "sqlite::memory:", "--since", text];
+        let since_ms = match Cli::try_parse_from(words).map(|cli| cli.command) {
+            Ok(ShopCommand::Republish(args)) => Some(args.since.0),
+            _ => None,
+        };
+        assert_eq!(since_ms, expected_ms, "{text}");
     }
 }

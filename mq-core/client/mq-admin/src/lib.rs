@@ -30,6 +30,7 @@ mod statistics;
 mod summaries;
 mod throttle;
 mod tier;
+pub mod time;
 mod time_series;
 mod topics;
 mod transactions;
