@@ -76,6 +76,12 @@ pub fn parse_future_time(text: &str) -> Result<UnixMillis, String> {
     parse_duration(text).map(|duration| now().plus(duration)).or_else(|_| parse_local_point(text, "30m (from now)"))
 }
 
+/// Returns the time itself if it is plausible, and else the nearest one that is.
+#[must_use]
+pub fn nearest_plausible(time: UnixMillis) -> UnixMillis {
+    UnixMillis(time.0.min(now().plus(MAX_AHEAD).0).max(EARLIEST.0))
+}
+
 /// Stops at 0, because a broker takes a negative time for the end of a queue.
 fn before(now: UnixMillis, ago: Duration) -> UnixMillis {
     UnixMillis(now.0.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX)).max(0))

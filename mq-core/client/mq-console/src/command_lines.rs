@@ -3,6 +3,8 @@
 use std::fmt::Display;
 
 use mq_admin::shell::{self, quoted};
+use mq_admin::time::nearest_plausible;
+use mq_client::UnixMillis;
 
 pub(crate) struct CommandLineFactory {
     pub(crate) name_servers: String,
@@ -50,6 +52,11 @@ impl CommandLine<'_> {
 
     pub(crate) fn optional(self, name: &str, value: Option<impl Display>) -> Self {
         value.into_iter().fold(self, |line, value| line.option(name, value))
+    }
+
+    /// Adds a bound on the time of stored messages. `mq` rejects an implausible one, and the nearest plausible one selects the same.
+    pub(crate) fn time_bound(self, name: &str, millis: Option<i64>) -> Self {
+        self.optional(name, millis.map(|millis| nearest_plausible(UnixMillis(millis)).0))
     }
 
     pub(crate) fn end(self) -> String {

@@ -146,7 +146,7 @@ async fn list_topic(
     }
     let span = TimeRange { since: *since, until: *until };
     let (rows, next) = oldest(&console.admin, ranges, span, paging, |message| Message::from(&message)).await?;
-    let command = line.optional("offset", *offset).optional("from", *since).optional("until", *until).end();
+    let command = line.optional("offset", *offset).time_bound("from", *since).time_bound("until", *until).end();
     Ok(Page { rows, next, total: None, command })
 }
 

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Extension, Path};
+use mq_admin::time::nearest_plausible;
 use mq_client::UnixMillis;
 use mq_protocol::throttle::Pause;
 use schemars::JsonSchema;
@@ -83,6 +84,9 @@ pub(crate) async fn set_pause(
 ) -> ApiResult<ActionResponse> {
     if !paused && until.is_some() {
         return Err(ApiError::invalid("`until` is the end of a pause; leave it out to resume the group now"));
+    }
+    if until.map(UnixMillis).is_some_and(|until| nearest_plausible(until) != until) {
+        return Err(ApiError::invalid("`until` must be a time within the next year, in milliseconds since 1970"));
     }
     check_group(&console, &group).await?;
     let (done, words) = if paused {

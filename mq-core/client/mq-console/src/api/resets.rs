@@ -3,8 +3,9 @@
 
 use axum::Json;
 use axum::extract::{Extension, Path, Query};
+use mq_admin::time::TimeSpec;
 use mq_admin::{GroupConsumers, InboxSkipCounts, OffsetResetTarget, QueueOffsetReset};
-use mq_client::{MessageQueue, QueueOffset, UnixMillis};
+use mq_client::{MessageQueue, QueueOffset};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -62,12 +63,8 @@ enum InboxSamplingStatus {
 }
 
 fn target(to: &str) -> Result<OffsetResetTarget, ApiError> {
-    match (to, to.parse::<i64>()) {
-        ("start", _) => Ok(OffsetResetTarget::Time(UnixMillis(0))),
-        ("end", _) => Ok(OffsetResetTarget::End),
-        (_, Ok(time @ 0..)) => Ok(OffsetResetTarget::Time(UnixMillis(time))),
-        _ => Err(ApiError::invalid("`to` is start, end, or a time in milliseconds since 1970")),
-    }
+    let time = to.parse::<TimeSpec>().map_err(|reason| ApiError::invalid(format!("`to` is invalid: {reason}")))?;
+    Ok(time.resolve(mq_client::now()))
 }
 
 /// The dry run. It changes nothing.
@@ -77,11 +74,12 @@ pub(crate) async fn plan(
     Query(OffsetResetPreviewQuery { topic, to }): Query<OffsetResetPreviewQuery>,
 ) -> ApiResult<OffsetResetPlan> {
     groups::existing(&console, &group).await?;
-    let moves = console.admin.plan_reset(&group, &topic, target(&to)?).await?;
+    let target = target(&to)?;
+    let moves = console.admin.plan_reset(&group, &topic, target).await?;
     let again = moves.iter().map(QueueOffsetReset::redelivered).sum();
     let unread: u64 = moves.iter().filter_map(|one| Some(one.to.0.saturating_sub(one.from?.0))).sum();
-    let skipped = unread + console.admin.retries_dropped_by_reset(&group, &topic, target(&to)?).await?;
-    let retries = console.admin.retries_left_by_skip(&group, &topic, target(&to)?).await?;
+    let skipped = unread + console.admin.retries_dropped_by_reset(&group, &topic, target).await?;
+    let retries = console.admin.retries_left_by_skip(&group, &topic, target).await?;
     let consumers = GroupConsumers::fetch(&console.admin, &group).await?;
     let InboxSkipCounts { sampled, skips } =
         if consumers.is_empty() { InboxSkipCounts::default() } else { consumers.sample(&moves).await };

@@ -68,8 +68,8 @@ pub(crate) async fn search(
         .optional("tags", tags.as_ref())
         .optional("property", property.as_ref())
         .optional("body", body.as_ref())
-        .optional("from", since)
-        .optional("until", until)
+        .time_bound("from", since)
+        .time_bound("until", until)
         .optional("count", (!is_tail).then_some(paging.limit()));
     let command = if is_tail { line.flag("watch").end() } else { line.end() };
     let cursor = match paging.from.as_deref() {

@@ -14,3 +14,4 @@ mod messages;
 mod rates;
 mod search;
 mod test_console;
+mod times;

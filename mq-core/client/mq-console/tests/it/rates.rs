@@ -41,7 +41,7 @@ async fn bad_rate_or_pause_is_rejected() {
     for (path, body, problem) in [
         ("packers/rate", json!({"perSecond": 0}), "rejected"),
         ("packers/rate", json!({"perSecond": -1}), "rejected"),
-        ("packers/pause", json!({"paused": true, "until": 1}), "rejected"),
+        ("packers/pause", json!({"paused": true, "until": 1_700_000_000_000_i64}), "rejected"),
         ("packers/pause", json!({"paused": false, "until": 1}), "invalid"),
         ("unknown/rate", json!({"perSecond": 1}), "not_found"),
         ("unknown/pause", json!({"paused": true}), "not_found"),
