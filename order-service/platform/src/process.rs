@@ -19,10 +19,12 @@ const MAX_DESCRIPTORS: u64 = 1 << 16;
 /// The delay before a service starts again.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
+const LINE_BREAK: [char; 2] = ['\r', '\n'];
+
 /// Parses the command line and the environment, or exits like [`Parser::parse`]. Neither the help nor an error repeats a
 /// value, because it may be a secret or a URL with a password.
 pub fn parse_arguments<T: Parser>() -> T {
-    let matches = hide_env_values(T::command()).try_get_matches();
+    let matches = prepare_variables(T::command()).try_get_matches();
     matches.and_then(|matches| T::from_arg_matches(&matches)).unwrap_or_else(|mut error| {
         if error.kind() == ErrorKind::ValueValidation {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
@@ -31,8 +33,17 @@ pub fn parse_arguments<T: Parser>() -> T {
     })
 }
 
-fn hide_env_values(command: clap::Command) -> clap::Command {
-    command.mut_args(|argument| argument.hide_env_values(true)).mut_subcommands(hide_env_values)
+fn prepare_variables(command: clap::Command) -> clap::Command {
+    command.mut_args(|argument| without_line_break(argument.hide_env_values(true))).mut_subcommands(prepare_variables)
+}
+
+/// Ignores the line break of a variable that holds a whole file, such as a Secret of Kubernetes. clap cannot change the value of a
+/// variable, so the rest of it becomes the argument's hidden default.
+fn without_line_break(argument: clap::Arg) -> clap::Arg {
+    let value = argument.get_env().and_then(|name| std::env::var(name).ok());
+    let Some(value) = value.filter(|value| value.ends_with(LINE_BREAK)) else { return argument };
+    let value = value.trim_end_matches(LINE_BREAK).to_owned();
+    argument.env(None::<&'static str>).required(false).default_value(value).hide_default_value(true)
 }
 
 /// Prints the error that ends a program, and returns the exit status.

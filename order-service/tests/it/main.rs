@@ -26,4 +26,5 @@ mod strings;
 mod stripe;
 mod support;
 mod upgrade;
+mod variables;
 mod workflows;

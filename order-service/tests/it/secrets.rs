@@ -11,6 +11,7 @@ fn help_errors_and_logs_contain_no_password() {
     let cases = [
         ("serve --help", "DATABASE_URL", database.clone(), "DATABASE_URL"),
         ("serve --help", "GATEWAY_URL", format!("http://shop:{SECRET}@gateway"), "GATEWAY_URL"),
+        ("serve --help", "DATABASE_URL", format!("{database}\n"), "--database-url"),
         ("analytics --help", "DATABASE_URL", database.clone(), "DATABASE_URL"),
         ("serve", "GATEWAY_API_KEY", SECRET.to_owned(), "a secret has at least"),
         ("serve", "PRESET_USERS", format!(":{SECRET}"), "needs a name"),
