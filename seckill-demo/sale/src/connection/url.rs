@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::path::Path;
 
 use redis::io::tcp::TcpSettings;
 use redis::{Client, IntoConnectionInfo, RedisError, TlsCertificates};
@@ -66,8 +67,8 @@ fn split_hosts(url: &str) -> Option<Vec<String>> {
 }
 
 fn read_certificates(path: String) -> Result<TlsCertificates, RedisUrlError> {
-    match std::fs::read(&path) {
-        Ok(pem) => Ok(TlsCertificates { client_tls: None, root_cert: Some(pem) }),
+    match mq_files::read_text(Path::new(&path)) {
+        Ok(pem) => Ok(TlsCertificates { client_tls: None, root_cert: Some(pem.into_bytes()) }),
         Err(error) => Err(RedisUrlError::Certificate { path, error }),
     }
 }

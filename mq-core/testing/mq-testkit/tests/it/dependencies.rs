@@ -87,7 +87,7 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
         "order-service",
         &["mq-protocol", "mq-process", "mq-net", "mq-client", "mq-admin", "txn-sdk", "shop-platform", "shop-analytics"],
     ),
-    ("flash-sale", &["mq-process", "mq-net", "mq-client", "mq-admin", "txn-sdk", "shop-platform"]),
+    ("flash-sale", &["mq-files", "mq-process", "mq-net", "mq-client", "mq-admin", "txn-sdk", "shop-platform"]),
     (
         "seckill-demo",
         &[

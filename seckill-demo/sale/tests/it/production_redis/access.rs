@@ -80,6 +80,18 @@ async fn whole_sale_runs_over_tls_with_the_documented_rights() {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
+async fn gate_trusts_an_authority_whose_file_is_in_utf_16() {
+    let directory = tempfile::tempdir().unwrap();
+    let tls = TestCertificate::generate(directory.path()).unwrap();
+    let (_server, port) = start_tls_server(&tls, "").await;
+    let text = format!("\u{feff}{}", std::fs::read_to_string(&tls.authority).unwrap());
+    let authority = directory.path().join("from-powershell.pem");
+    std::fs::write(&authority, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
+    assert_reserves(&tls_url(port, &TestCertificate { authority, ..tls })).await;
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
 async fn gate_reaches_the_master_of_a_sentinel_over_tls() {
     let directory = tempfile::tempdir().unwrap();
     let tls = TestCertificate::generate(directory.path()).unwrap();
