@@ -7,6 +7,7 @@
 //! ```no_run
 //! # async fn up(db: &sqlx::SqlitePool) -> sqlx::Result<()> {
 //! sqlx::raw_sql(txn_sdk::migrations::V1.sqlite).execute(db).await?;
+//! sqlx::raw_sql(txn_sdk::migrations::V2.sqlite).execute(db).await?;
 //! # Ok(()) }
 //! ```
 //!
@@ -44,5 +45,8 @@ macro_rules! migration {
 /// Creates the tables.
 pub const V1: Migration = migration!("0001_checkback.sql");
 
-/// All migrations in their order. The list grows, so a migration of yours should name a single one, such as [`V1`].
-pub const ALL: &[Migration] = &[V1];
+/// On PostgreSQL, revokes the rights that Supabase and Neon give to the roles of their HTTP APIs.
+pub const V2: Migration = migration!("0002_checkback.sql");
+
+/// All migrations in their order. The list grows, so a migration of yours should name each one, such as [`V1`].
+pub const ALL: &[Migration] = &[V1, V2];

@@ -72,6 +72,7 @@ class PublishTest(unittest.TestCase):
         self.addCleanup(engine.dispose)
         with engine.begin() as connection, Operations.context(MigrationContext.configure(connection)):
             checkback.alembic.upgrade(1)
+            checkback.alembic.upgrade(2)
         return engine
 
     def publish(self, connection, body="{}", topic="ORDER_PAID", **options):
@@ -361,6 +362,9 @@ class FormatTest(unittest.TestCase):
         for dialect in ("postgres", "mysql", "sqlite"):
             verbs = {statement.split()[0] for statement in migration(dialect, 1)}
             self.assertEqual(verbs - {"DO"}, {"CREATE", "INSERT"})
+            *blocks, last = migration(dialect, 2)
+            self.assertLessEqual({block.split()[0] for block in blocks}, {"DO"})
+            self.assertIn("UPDATE checkback_schema SET version = 2", last)
 
     def test_broker_does_not_print_its_secret(self):
         self.assertNotIn("hunter2", repr(Broker("127.0.0.1:8081", "alice", "hunter2")))

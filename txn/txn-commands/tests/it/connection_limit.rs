@@ -13,7 +13,7 @@ use sqlx::{Connection, PgConnection};
 use tempfile::TempDir;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::task::AbortOnDropHandle;
-use txn_sdk::migrations::V1;
+use txn_sdk::migrations;
 
 use crate::fixture::{ConfigFile, Relay, execute, expect_published, insert_row, start_cluster};
 
@@ -32,7 +32,9 @@ impl Shards {
         let names = (0..count).map(|index| format!("shard_{index}")).collect();
         let shards = Self { server, names, keys: Vec::new() };
         let mut template = shards.connect("template1").await;
-        execute(&mut template, V1.postgres).await;
+        for migration in migrations::ALL {
+            execute(&mut template, migration.postgres).await;
+        }
         for name in &shards.names {
             execute(&mut template, &format!("CREATE DATABASE {name}")).await;
         }

@@ -115,7 +115,9 @@ async fn outbox_that_was_not_searched_is_named() {
     let database = ServiceDatabase::without_tables();
     let mut relay = Relay::spawn(&cluster.name_servers(), &["--database", &database.url]);
     operator.wait_for("explain order-7", &["shop.db\": the relay waits for the database or its tables"]).await;
-    execute(&database.pool, txn_sdk::migrations::V1.sqlite).await;
+    for migration in txn_sdk::migrations::ALL {
+        execute(&database.pool, migration.sqlite).await;
+    }
     let is_searched = |output: &ProgramOutput| !output.stdout.is_empty() && !output.stdout.contains("not searched");
     eventually("all is searched", async || matching(operator.run("explain order-7").await, is_searched)).await;
 

@@ -2,10 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failed unwrap is a failed test")]
 
+mod api_roles;
 mod compare;
 mod connection_limit;
+mod dumps;
 mod explain;
 mod fixture;
+mod fsync;
 mod many_databases;
 mod outbox;
 mod program;

@@ -4,7 +4,7 @@ use mq_net::Probe;
 use mq_test_support::{eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions, UserTable};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
-use txn_sdk::migrations::V1;
+use txn_sdk::migrations::{self, V1, V2};
 
 use crate::fixture::{ProgramOutput, Relay, ServiceDatabase, execute, run, start_cluster};
 
@@ -87,9 +87,11 @@ async fn schema(arguments: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn schema_prints_the_named_migration() {
+async fn schema_prints_the_named_migration_or_all() {
+    let all = Vec::from_iter(migrations::ALL.iter().map(|migration| migration.postgres)).join("\n");
     for (arguments, expected) in [
-        ("postgres", Some(V1.postgres.to_owned())),
+        ("postgres", Some(all)),
+        ("postgres --version 2", Some(V2.postgres.to_owned())),
         ("mysql --version 1 --goose", Some(format!("-- +goose Up\n{}", V1.mysql))),
         ("postgres --version 0", None),
         ("postgres --version 1000", None),

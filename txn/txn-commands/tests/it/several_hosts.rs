@@ -3,7 +3,7 @@
 use mq_test_support::eventually;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use sqlx::PgPool;
-use txn_sdk::migrations::V1;
+use txn_sdk::migrations;
 
 use crate::fixture::{ConfigFile, Relay, execute, expect_published, insert_row, insert_rows, run, start_cluster};
 
@@ -35,7 +35,10 @@ async fn start_primary() -> DatabaseServer {
 
 async fn create_tables(server: &DatabaseServer) {
     for database in DATABASES {
-        execute(&connect(server, database), V1.postgres).await;
+        let pool = connect(server, database);
+        for migration in migrations::ALL {
+            execute(&pool, migration.postgres).await;
+        }
     }
 }
 

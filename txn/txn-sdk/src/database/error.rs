@@ -53,7 +53,7 @@ pub enum DatabaseError {
     RowSecurity(String),
     /// The relay could not insert, read, change and delete a trial row. The text says which step failed.
     #[error(
-        "the relay's trial with a row of checkback_outbox has failed ({0}): run the migration again, and grant the relay \
+        "the relay's trial with a row of checkback_outbox has failed ({0}): run the migrations again, and grant the relay \
          SELECT, INSERT, UPDATE and DELETE on the checkback_* tables, and on PostgreSQL USAGE on their sequence"
     )]
     OutboxUnusable(String),

@@ -132,10 +132,12 @@ async fn each_migration_may_run_twice_and_records_its_number<D: TestDatabase>(en
 /// While it waited for its lock, all later writers would wait behind it.
 async fn migration_that_runs_again_waits_for_no_dump_or_writer<D: TestDatabase>(engine: DatabaseEngine) {
     let shop = migrated(engine).await;
-    let work = "SELECT count(*) FROM checkback_outbox; DELETE FROM checkback_order; DELETE FROM checkback_inbox;
+    let work = "SELECT count(*) FROM checkback_outbox, checkback_schema; DELETE FROM checkback_order; DELETE FROM checkback_inbox;
         INSERT INTO checkback_outbox (topic, body) VALUES ('ORDER_PAID', 'paid')";
     let _open = Box::pin(shop.lock(work)).await;
-    tokio::time::timeout(TIMEOUT, shop.run(sql(engine, &migrations::V1))).await.expect("the migration has waited");
+    for migration in migrations::ALL {
+        tokio::time::timeout(TIMEOUT, shop.run(sql(engine, migration))).await.expect("the migration has waited");
+    }
     start::<D>(&shop).await.unwrap();
 }
 
@@ -173,12 +175,13 @@ async fn the_error_names_the_file_to_apply<D: TestDatabase>(engine: DatabaseEngi
     }
 }
 
-/// docs/how-to/migrations.md shows the line that migrates.
+/// docs/how-to/migrations.md shows the lines that migrate.
 #[tokio::test]
 async fn a_migration_in_rust_creates_the_tables() -> anyhow::Result<()> {
     let shop = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;
     let db = shop.open::<SqlitePool>().await;
     sqlx::raw_sql(txn_sdk::migrations::V1.sqlite).execute(&db).await?;
-    assert_eq!(shop.count(VERSION).await, 1);
+    sqlx::raw_sql(txn_sdk::migrations::V2.sqlite).execute(&db).await?;
+    assert_eq!(shop.count(VERSION).await, 2);
     Ok(())
 }

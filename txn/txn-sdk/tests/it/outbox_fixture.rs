@@ -175,14 +175,16 @@ pub(crate) async fn expect_database_error(relay: &TxnRelay, text: &str) {
     eventually(text, async || relay.database_error().is_some_and(|error| error.contains(text))).await;
 }
 
-/// Runs the migration as a service's own tool does.
+/// Runs the migrations as a service's own tool does.
 pub(crate) async fn create_tables(database: &ScratchDatabase) {
-    let sql = match database.engine {
-        DatabaseEngine::Sqlite => migrations::V1.sqlite,
-        DatabaseEngine::MariaDb | DatabaseEngine::MySql => migrations::V1.mysql,
-        DatabaseEngine::Postgres => migrations::V1.postgres,
-    };
-    database.run(sql).await;
+    for migration in migrations::ALL {
+        let sql = match database.engine {
+            DatabaseEngine::Sqlite => migration.sqlite,
+            DatabaseEngine::MariaDb | DatabaseEngine::MySql => migration.mysql,
+            DatabaseEngine::Postgres => migration.postgres,
+        };
+        database.run(sql).await;
+    }
 }
 
 pub(crate) fn speaks_mysql(engine: DatabaseEngine) -> bool {

@@ -52,9 +52,9 @@ pub(crate) enum OutboxCommand {
         /// The kind of database. MariaDB takes mysql.
         #[arg(value_enum)]
         engine: Engine,
-        /// The number of the migration. Each one needs those before it.
-        #[arg(long, default_value_t = 1, value_name = "NUMBER")]
-        version: usize,
+        /// Print only this migration, which needs those before it. The default is all of them, which also upgrade older tables.
+        #[arg(long, value_name = "NUMBER")]
+        version: Option<usize>,
         /// Begin with the annotation that goose needs.
         #[arg(long)]
         goose: bool,
@@ -329,15 +329,18 @@ async fn compare(arguments: &CompareArguments) -> Result<OutputTable> {
     Ok(table.remarks(notes).with_outcome(reliability).with_exit_code(status))
 }
 
-fn schema(engine: Engine, version: usize, goose: bool) -> Result<OutputTable> {
-    let Some(migration) = version.checked_sub(1).and_then(|index| migrations::ALL.get(index)) else {
-        bail!("there is no migration {version}: the first is 1, and the latest is {}", migrations::ALL.len());
+fn schema(engine: Engine, version: Option<usize>, goose: bool) -> Result<OutputTable> {
+    let latest = migrations::ALL.len();
+    let chosen = match version {
+        None => migrations::ALL,
+        Some(number) if (1..=latest).contains(&number) => &migrations::ALL[number - 1..number],
+        Some(number) => bail!("there is no migration {number}: the first is 1, and the latest is {latest}"),
     };
-    let sql = match engine {
+    let texts = Vec::from_iter(chosen.iter().map(|migration| match engine {
         Engine::Postgres => migration.postgres,
         Engine::MySql => migration.mysql,
         Engine::Sqlite => migration.sqlite,
-    };
-    let sql = format!("{}{sql}", if goose { "-- +goose Up\n" } else { "" });
-    Ok(OutputTable::report(sql.trim_end(), json!({ "version": version, "sql": sql })))
+    }));
+    let sql = format!("{}{}", if goose { "-- +goose Up\n" } else { "" }, texts.join("\n"));
+    Ok(OutputTable::report(sql.trim_end(), json!({ "version": version.unwrap_or(latest), "sql": sql })))
 }

@@ -24,6 +24,7 @@ revision = "1"
 down_revision = None
 def upgrade():
     checkback.alembic.upgrade(1)
+    checkback.alembic.upgrade(2)
 """
 
 

@@ -60,7 +60,8 @@ impl LedgerDatabase {
     pub(super) fn create_for_driver(&self, name: &str) -> Result<Self> {
         self.execute(&format!("CREATE DATABASE {name}"))?;
         let server = self.url.rsplit_once('/').map_or("", |(server, _)| server);
-        let schema = format!("{}; CREATE TABLE effects (order_key TEXT)", txn_sdk::migrations::V1.postgres);
+        let tables = String::from_iter(txn_sdk::migrations::ALL.iter().map(|migration| migration.postgres));
+        let schema = format!("{tables}; CREATE TABLE effects (order_key TEXT)");
         Self::start(DatabaseLocation::Url(&format!("{server}/{name}")), &schema)
     }
 

@@ -1,0 +1,1 @@
+../../../../../../txn-sdk/migrations/mysql/0002_checkback.sql

@@ -1,0 +1,1 @@
+../../../../../../txn-sdk/migrations/postgres/0002_checkback.sql

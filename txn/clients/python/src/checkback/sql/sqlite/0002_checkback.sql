@@ -1,0 +1,1 @@
+../../../../../../txn-sdk/migrations/sqlite/0002_checkback.sql
