@@ -3,7 +3,7 @@
 
 use clap::ValueEnum;
 use shop_platform::refund_flags;
-use shop_platform::schema::{Migration, Schema};
+use shop_platform::schema::{Migration, REVOCATION, Schema};
 use txn_sdk::migrations as sdk;
 
 const MARKERS: (&str, &str) = ("checkback_marker", "state");
@@ -13,7 +13,11 @@ const INBOX: (&str, &str) = ("checkback_inbox", "created_ms");
 
 pub static ORDERS: Schema = Schema {
     service: "orders",
-    migrations: &[Migration::Sql(include_str!("../migrations/orders/0001_tables.sql")), Migration::Sdk(sdk::V1)],
+    migrations: &[
+        Migration::Sql(include_str!("../migrations/orders/0001_tables.sql")),
+        Migration::Sdk(sdk::V1),
+        Migration::Sdk(sdk::V2),
+    ],
     tables: &[
         ("users", "id"),
         ("products", "id"),
@@ -40,6 +44,7 @@ pub static RED_PACKETS: Schema = Schema {
         Migration::Sql(include_str!("../migrations/red-packets/0001_tables.sql")),
         refund_flags::MIGRATION,
         Migration::Sdk(sdk::V1),
+        Migration::Sdk(sdk::V2),
     ],
     tables: &[("red_packets", "id"), ("wallet_entries", "user_id"), REFUND_FLAGS, MARKERS, OUTBOX, INBOX],
 };
@@ -50,13 +55,18 @@ pub static LOGISTICS: Schema = Schema {
         Migration::Sql(include_str!("../migrations/logistics/0001_tables.sql")),
         refund_flags::MIGRATION,
         Migration::Sdk(sdk::V1),
+        Migration::Sdk(sdk::V2),
     ],
     tables: &[("shipments", "order_id"), REFUND_FLAGS, MARKERS, OUTBOX, INBOX],
 };
 
 pub static NOTIFICATIONS: Schema = Schema {
     service: "notifications",
-    migrations: &[Migration::Sql(include_str!("../migrations/notifications/0001_tables.sql")), refund_flags::MIGRATION],
+    migrations: &[
+        Migration::Sql(include_str!("../migrations/notifications/0001_tables.sql")),
+        refund_flags::MIGRATION,
+        REVOCATION,
+    ],
     tables: &[("notices", "notice_key"), REFUND_FLAGS],
 };
 
@@ -66,6 +76,7 @@ pub static POINTS: Schema = Schema {
         Migration::Sql(include_str!("../migrations/points/0001_tables.sql")),
         refund_flags::MIGRATION,
         Migration::Sdk(sdk::V1),
+        Migration::Sdk(sdk::V2),
     ],
     tables: &[("points_entries", "order_id"), REFUND_FLAGS, INBOX],
 };

@@ -36,6 +36,7 @@ pub static SCHEMA: Schema = Schema {
     migrations: &[
         Migration::Sql(include_str!("../migrations/0001_tables.sql")),
         Migration::Sdk(txn_sdk::migrations::V1),
+        Migration::Sdk(txn_sdk::migrations::V2),
     ],
     tables: &[
         ("seen_orders", "id"),

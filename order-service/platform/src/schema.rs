@@ -15,6 +15,9 @@ const CREATE_MIGRATIONS_TABLE: &str = "CREATE TABLE IF NOT EXISTS shop_migration
 /// By default MySQL takes `Ann` and `ann` for the same id, and this collation does not.
 const MYSQL_TABLE_OPTIONS: &str = "CHARACTER SET utf8mb4 COLLATE utf8mb4_bin";
 
+/// Changes no table. On PostgreSQL, each migration ends by revoking the rights of Supabase's and Neon's API roles.
+pub const REVOCATION: Migration = Migration::Sql("SELECT 1;");
+
 /// The tables of one service.
 #[derive(Debug)]
 pub struct Schema {
@@ -69,8 +72,13 @@ impl Schema {
 
     /// Returns the version, which another instance may have raised already.
     async fn create_migrations_table(&self, db: &DatabaseConnection) -> Result<usize, DbErr> {
+        let sql = match self.revocation(db) {
+            // The statements of one request are one transaction.
+            Some(revocation) => format!("{CREATE_MIGRATIONS_TABLE};\n{revocation}"),
+            None => CREATE_MIGRATIONS_TABLE.to_owned(),
+        };
         // On PostgreSQL this fails if another instance creates the table at the same moment.
-        let failure = db.execute_unprepared(CREATE_MIGRATIONS_TABLE).await.err();
+        let failure = db.execute_unprepared(&sql).await.err();
         self.version(db).await.map_err(|unreadable| failure.unwrap_or(unreadable))
     }
 
@@ -83,12 +91,22 @@ impl Schema {
             Err(error) if database::is_duplicate(&error) => return tx.rollback().await,
             Err(error) => return Err(error),
         }
-        for statement in migration.statements(db.get_database_backend()) {
+        for statement in migration.statements(db.get_database_backend()).into_iter().chain(self.revocation(db)) {
             execute_ddl(db, &tx, &statement).await?;
         }
         tx.commit().await?;
         tracing::info!(service = self.service, version, "migrated the database");
         Ok(())
+    }
+
+    /// Returns PostgreSQL's statement that keeps a site's visitors out of the tables. It runs in each transaction that may
+    /// create one, so that they never have access.
+    fn revocation(&self, db: &DatabaseConnection) -> Option<String> {
+        if db.get_database_backend() != DbBackend::Postgres {
+            return None;
+        }
+        let tables = Vec::from_iter(self.tables.iter().map(|&(table, _)| table));
+        Some(include_str!("revoke_api_roles.sql").replace("<tables>", &tables.join("', '")))
     }
 }
 
