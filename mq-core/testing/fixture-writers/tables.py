@@ -149,7 +149,7 @@ def dump(release: Release, service: Service) -> list[str]:
         inserts.append(f"INSERT INTO {table} ({columns}) VALUES\n{values};")
     if service.engine != "postgres":
         return schema + inserts
-    # The trigger would number the ordered rows again.
+    # The trigger of version 1 would number the ordered rows again.
     trigger = "ALTER TABLE checkback_outbox {} TRIGGER USER;"
     [(last_seq,)] = service.select("SELECT last_value FROM checkback_outbox_seq_seq")
     sequence = f"SELECT setval('checkback_outbox_seq_seq', {last_seq});"

@@ -38,6 +38,9 @@ mod without_create {
 mod again {
     on_servers!(migration_that_runs_again_waits_for_no_dump_or_writer);
 }
+mod version_1 {
+    crate::databases::column!(postgres, sqlx::PgPool, Postgres, only_the_owner_upgrades_the_tables);
+}
 
 const VERSION: &str = "SELECT version FROM checkback_schema";
 
@@ -173,6 +176,18 @@ async fn the_error_names_the_file_to_apply<D: TestDatabase>(engine: DatabaseEngi
         let file = format!("txn-sdk/migrations/{}/0001_checkback.sql", directory(engine));
         assert!(text.contains(&file) && text.contains("denied"), "{text}");
     }
+}
+
+async fn only_the_owner_upgrades_the_tables<D: TestDatabase>(engine: DatabaseEngine) {
+    let shop = ScratchDatabase::with_orders(engine).await;
+    shop.run(sql(engine, &migrations::V1)).await;
+    let user = shop.as_user_without_create().await;
+    let error = start::<D>(&user).await.unwrap_err();
+    let DatabaseError::MigrationRequired { files, .. } = &error else { panic!("{error}") };
+    assert_eq!(files[0], "txn-sdk/migrations/postgres/0002_checkback.sql");
+    assert_eq!(shop.count(VERSION).await, 1);
+    start::<D>(&shop).await.unwrap();
+    use_every_table::<D>(&user).await;
 }
 
 /// docs/how-to/migrations.md shows the lines that migrate.

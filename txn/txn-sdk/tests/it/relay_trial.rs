@@ -88,7 +88,7 @@ async fn commands_fail_if_a_policy_may_hide_rows() {
 async fn table_from_the_schema_of_rails_takes_rows_and_is_repaired() {
     let fixture = OutboxFixture::start(Postgres).await;
     let losses = "ALTER TABLE checkback_outbox ALTER seq DROP IDENTITY IF EXISTS;
-        DROP FUNCTION checkback_lock_order_key CASCADE; DELETE FROM checkback_schema";
+        DROP FUNCTION checkback_number_ordered_row CASCADE; DELETE FROM checkback_schema";
     fixture.database.run(losses).await;
     fixture.commit(plain_insert("plain")).await;
     let options = RelayDatabaseOptions { create_tables: true, ..RelayDatabaseOptions::default() };
