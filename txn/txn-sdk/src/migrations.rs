@@ -45,8 +45,8 @@ macro_rules! migration {
 /// Creates the tables.
 pub const V1: Migration = migration!("0001_checkback.sql");
 
-/// On PostgreSQL, revokes the rights that Supabase and Neon give to the roles of their HTTP APIs, and keeps the order of
-/// outbox rows that come from a dump.
+/// On PostgreSQL, revokes the rights that Supabase and Neon give to the roles of their HTTP APIs, keeps the order of
+/// outbox rows that come from a dump, and adds the switch `allow_fsync_off`.
 pub const V2: Migration = migration!("0002_checkback.sql");
 
 /// All migrations in their order. The list grows, so a migration of yours should name each one, such as [`V1`].

@@ -20,7 +20,9 @@ SET LOCAL search_path TO DEFAULT
 AND schemaname = ANY (current_schemas(false)) ORDER BY array_position(current_schemas(false), schemaname) LIMIT 1
 
 -- name: durable
+-- The JSON lets this run on tables of version 1, which lack the column.
 /*NO LOAD BALANCE*/ SELECT 1 WHERE current_setting('fsync') = 'on'
+OR EXISTS (SELECT FROM $schema.checkback_schema s WHERE to_jsonb(s) ->> 'allow_fsync_off' = 'true')
 
 -- name: status
 -- Selects no row on a primary without synchronous standbys. A primary cannot become a standby without a restart, so its start

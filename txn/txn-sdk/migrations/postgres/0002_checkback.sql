@@ -14,6 +14,13 @@ DO 'DECLARE granted RECORD; BEGIN
     ; END LOOP
     ; END';
 
+-- An operator sets allow_fsync_off to accept a server with fsync=off. IF NOT EXISTS would lock the table before it looks.
+DO 'BEGIN
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = ''checkback_schema''::regclass AND attname = ''allow_fsync_off'') THEN
+        ALTER TABLE checkback_schema ADD COLUMN allow_fsync_off BOOLEAN NOT NULL DEFAULT FALSE
+    ; END IF
+    ; END';
+
 -- The trigger's function locks an order key until the transaction ends, and only then numbers the row. So a key's numbers are in
 -- commit order. A row from a dump keeps its number, because a dump lists rows in any order. Such a row has neither its time nor
 -- its number from the defaults of the running statement. The time comes first, because it is cheaper to check.

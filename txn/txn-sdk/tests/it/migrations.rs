@@ -38,6 +38,9 @@ mod without_create {
 mod again {
     on_servers!(migration_that_runs_again_waits_for_no_dump_or_writer);
 }
+mod fsync_off {
+    crate::databases::column!(postgres, sqlx::PgPool, Postgres, the_switch_decides_whether_the_tables_are_used);
+}
 mod version_1 {
     crate::databases::column!(postgres, sqlx::PgPool, Postgres, only_the_owner_upgrades_the_tables);
 }
@@ -187,6 +190,18 @@ async fn only_the_owner_upgrades_the_tables<D: TestDatabase>(engine: DatabaseEng
     assert_eq!(files[0], "txn-sdk/migrations/postgres/0002_checkback.sql");
     assert_eq!(shop.count(VERSION).await, 1);
     start::<D>(&shop).await.unwrap();
+    use_every_table::<D>(&user).await;
+}
+
+async fn the_switch_decides_whether_the_tables_are_used<D: TestDatabase>(engine: DatabaseEngine) {
+    let (shop, _) = ScratchDatabase::weak(engine).await;
+    shop.run("CREATE TABLE orders (id BIGSERIAL PRIMARY KEY, note TEXT)").await;
+    let started = start::<D>(&shop).await;
+    assert!(matches!(started, Err(DatabaseError::NotDurable(_))), "{started:?}");
+    let user = shop.as_user_without_create().await;
+    user.run("UPDATE checkback_schema SET allow_fsync_off = true").await;
+    // A migration that runs again keeps the switch.
+    shop.run(sql(engine, &migrations::V2)).await;
     use_every_table::<D>(&user).await;
 }
 

@@ -3,13 +3,13 @@
 use std::fs;
 
 use mq_test_support::{eventually, matching};
-use mq_testkit::database::DatabaseKind;
+use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::service::Variant;
 
 use super::crash_table::{BOTH, Outcomes, assert_settles};
 use super::database::{Engine, ServiceDatabase, schema};
 use super::deployment::Deployment;
-use super::test_rows;
+use super::{on_postgres, test_rows};
 
 test_rows!(migration_creates_the_tables_that_service_and_relay_wait_for:
     flyway_on_postgres(SPRING_JDBC, Postgres),
@@ -43,6 +43,31 @@ async fn migration_creates_the_tables_that_service_and_relay_wait_for(variant: V
     // On MySQL an ordered message uses further tables, and on PostgreSQL a trigger.
     assert_eq!(service.run("publish order=account", "after").await, "done");
     assert_settles(&deployment, &Outcomes::from([("after".to_owned(), BOTH)])).await;
+}
+
+on_postgres!(consumer_works_on_tables_of_version_1);
+
+async fn consumer_works_on_tables_of_version_1(variant: Variant, kind: DatabaseKind) {
+    let database = ServiceDatabase::create(kind).await;
+    database.execute(&schema(kind, &["--version", "1"])).await;
+    Box::pin(assert_consumes(variant, database)).await;
+}
+
+on_postgres!(consumer_works_with_fsync_off_when_the_tables_allow_it: rust(RUST, Postgres));
+
+async fn consumer_works_with_fsync_off_when_the_tables_allow_it(variant: Variant, kind: DatabaseKind) {
+    let server = DatabaseServer::start(kind, &[("fsync", "off")]).unwrap();
+    let database = ServiceDatabase::create_at(kind, |name| server.url(name)).await;
+    database.create_tables().await;
+    database.execute("UPDATE checkback_schema SET allow_fsync_off = true").await;
+    Box::pin(assert_consumes(variant, database)).await;
+}
+
+async fn assert_consumes(variant: Variant, database: ServiceDatabase) {
+    let deployment = Deployment::start(database, "").await;
+    let _service = deployment.consumer(variant, "consume").await;
+    deployment.send_numbers(0..4, None).await;
+    deployment.database.wait_for_effects(0..4).await;
 }
 
 test_rows!(helper_reports_committed_messages_without_a_broker:

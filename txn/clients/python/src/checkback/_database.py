@@ -26,6 +26,10 @@ _CONFLICT_PAUSES_S = [min(0.005 * 2**retry, 0.5) for retry in range(20)]
 # A connected standby has about five seconds to catch up.
 _STANDBY_PAUSES_S = [min(0.001 * 2**poll, 0.2) for poll in range(32)]
 _ENDED_EARLY = "the transaction has ended early (a handler must not commit, roll back or swallow an SQL error)"
+_NOT_DURABLE = (
+    "a power cut or a failover could lose commits: see docs/reference/guarantees.md. To accept PostgreSQL's fsync=off, "
+    "as on Neon or in tests, run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2"
+)
 _NO_STANDBY = (
     "no synchronous standby has confirmed the commit: start the standby, "
     "and on PostgreSQL grant pg_read_all_stats to this role"
@@ -88,7 +92,7 @@ class _Transaction:
         # Django's `deliver` runs no check, and uses the tables of its session.
         prefix = f"{self.schema}." if self.schema else ""
         if "{" not in statement:
-            return statement.replace("$schema.", prefix), rows[0] if "$" in statement else {}
+            return statement.replace("$schema.", prefix), rows[0] if rows and "$" in statement else {}
         parameters = {f"{key}_{index}": value for index, row in enumerate(rows) for key, value in row.items()}
         return _sql.repeat(statement, len(rows)).replace("$schema.", prefix), parameters
 
@@ -116,7 +120,7 @@ class Database:
             # This matches no row, but needs the table and a writable server.
             await transaction.write("retain", {"row_key": b"", "born_ms": 0})
             if not await transaction.select("durable"):
-                raise SetupError("a power cut or a failover could lose commits: see docs/reference/guarantees.md")
+                raise SetupError(_NOT_DURABLE)
             self._epoch = (await transaction.status()).epoch
         self._checked_at = time.monotonic()
 

@@ -44,8 +44,12 @@ ROLLBACK;
 /*NO LOAD BALANCE*/ SELECT pg_postmaster_start_time()::text AS server WHERE NOT pg_is_in_recovery()
 
 -- name: select_durability_problem
+-- Each statement that needs a durable commit has the first condition too. The message names the table with its schema.
 /*NO LOAD BALANCE*/ SELECT CASE
-    WHEN current_setting('fsync') <> 'on' THEN 'this server runs with fsync=off: set fsync=on'
+    WHEN NOT (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))
+    THEN concat('this server runs with fsync=off: set fsync=on. If its storage is durable anyway, as on Neon, or if it only serves ',
+        'tests, run `UPDATE ', (pg_identify_object('pg_type'::regclass, pg_typeof(NULL::$schema.checkback_schema), 0)).identity,
+        ' SET allow_fsync_off = true`')
     WHEN current_setting('synchronous_standby_names') <> '' AND NOT pg_has_role('pg_read_all_stats', 'USAGE')
     THEN 'this server has a synchronous standby, and this role may not read its position: GRANT pg_read_all_stats to the role'
 END AS problem
@@ -82,7 +86,7 @@ DELETE FROM $schema.checkback_database WHERE one = 1
 -- An INSERT fails on a standby, and after a failed statement. set_config makes the commit wait for the disk.
 INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic, message_keys)
 SELECT $group_id, 1, $tx_id, $topic, $message_keys FROM $schema.checkback_database
-WHERE id = $database_id AND current_setting('fsync') = 'on'
+WHERE id = $database_id AND (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))
 RETURNING pg_postmaster_start_time()::text AS server,
     CASE WHEN current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN set_config('synchronous_commit', 'on', true) END
 
@@ -91,8 +95,9 @@ RETURNING pg_postmaster_start_time()::text AS server,
 /*NO LOAD BALANCE*/ WITH markers AS (
     INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic, message_keys)
     SELECT $group_id, 1, unnest($tx_id), unnest($topic), unnest($message_keys) FROM $schema.checkback_database
-    WHERE id = $database_id AND current_setting('fsync') = 'on')
-SELECT (SELECT id FROM $schema.checkback_database) AS database_id, (current_setting('fsync') = 'on')::int::bigint AS is_durable,
+    WHERE id = $database_id AND (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off)))
+SELECT (SELECT id FROM $schema.checkback_database) AS database_id,
+    (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))::int::bigint AS is_durable,
     pg_postmaster_start_time()::text AS server,
     CASE WHEN current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN set_config('synchronous_commit', 'on', true) END
 
@@ -101,21 +106,24 @@ SELECT (SELECT id FROM $schema.checkback_database) AS database_id, (current_sett
 /*NO LOAD BALANCE*/ WITH markers AS (
     INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic, message_keys)
     SELECT $group_id, 1, unnest($tx_id), unnest($topic), unnest($message_keys) FROM $schema.checkback_database
-    WHERE id = $database_id AND current_setting('fsync') = 'on' RETURNING 1
+    WHERE id = $database_id AND (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))
+    RETURNING 1
 ), order_keys AS (
     INSERT INTO $schema.checkback_order (group_id, topic, order_key, home, last_tx_id, updated_hour)
     SELECT $group_id, unnest($order_topic), unnest($order_key), unnest($home), unnest($last_tx_id), unnest($hour)
     WHERE EXISTS (SELECT FROM markers)
     ON CONFLICT (group_id, topic, order_key)
     DO UPDATE SET home = excluded.home, last_tx_id = excluded.last_tx_id, updated_hour = excluded.updated_hour)
-SELECT (SELECT id FROM $schema.checkback_database) AS database_id, (current_setting('fsync') = 'on')::int::bigint AS is_durable,
+SELECT (SELECT id FROM $schema.checkback_database) AS database_id,
+    (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))::int::bigint AS is_durable,
     pg_postmaster_start_time()::text AS server,
     CASE WHEN current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN set_config('synchronous_commit', 'on', true) END
 
 -- name: insert_tombstone
 -- A commit's wait for a standby has no timeout, so the checkback confirms the standby afterwards.
 INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic) SELECT $group_id, 2, $tx_id, $topic
-WHERE current_setting('fsync') = 'on' AND set_config('synchronous_commit', 'local', true) = 'local'
+WHERE (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))
+AND set_config('synchronous_commit', 'local', true) = 'local'
 ON CONFLICT (tx_id) DO NOTHING
 
 -- name: select_marker
@@ -274,7 +282,8 @@ UPDATE $schema.checkback_lease SET until_ms = 0 WHERE producer_group = $group AN
 -- A serializable read of the inbox would make unrelated deliveries fail.
 INSERT INTO $schema.checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
 SELECT $subscription_id[i], $now_ms, $born_ms[i], $row_key[i], $message_id[i] FROM generate_subscripts($row_key, 1) AS i
-WHERE current_setting('fsync') = 'on' AND CASE WHEN $earlier_key[i] IS NULL THEN true
+WHERE (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))
+AND CASE WHEN $earlier_key[i] IS NULL THEN true
     WHEN current_setting('transaction_isolation') <> 'serializable'
     THEN (SELECT 1 FROM $schema.checkback_inbox WHERE row_key = $earlier_key[i]) IS NULL END
 ON CONFLICT (row_key) DO NOTHING

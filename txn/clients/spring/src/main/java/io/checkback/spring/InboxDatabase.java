@@ -102,7 +102,9 @@ final class InboxDatabase {
             execute(jdbc, InboxStatement.RETAIN, List.of(Map.of("row_key", new byte[0], "born_ms", 0L)));
             if (query(jdbc, InboxStatement.DURABLE, List.of(), (row, index) -> true).isEmpty()) {
                 throw new DatabaseUnavailableException(
-                        "the database could lose commits in a power cut or a failover: see docs/reference/guarantees.md", null);
+                        "the database could lose commits in a power cut or a failover: see docs/reference/guarantees.md. "
+                                + "To accept PostgreSQL's fsync=off, as on Neon or in tests, "
+                                + "run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2", null);
             }
             return readStatus(jdbc);
         });
