@@ -15,8 +15,8 @@ AND (@@log_bin = 0 OR (@@sync_binlog = 1 AND @@binlog_format <> 'STATEMENT' AND 
 -- name: status
 -- Selects no row on a primary without semi-synchronous replication, which shows no positions. While it is on, the replica has
 -- acknowledged every commit that the server has not counted in no_tx. So that count is a part of the epoch.
--- Each server runs only its own kind of comment.
-SELECT CAST(CONCAT(@@read_only) IN ('0', 'OFF') AS SIGNED) AS is_primary,
+-- A reader of Aurora sets only innodb_read_only. Each server runs only its own kind of comment.
+SELECT CAST(CONCAT(@@read_only) IN ('0', 'OFF') AND @@innodb_read_only = 0 AS SIGNED) AS is_primary,
     CAST(CRC32(CONCAT_WS(' ', @@server_id, unacknowledged)) AS SIGNED) AS epoch, CAST(0 AS SIGNED) AS written,
     CASE WHEN is_on AND has_replicas THEN CAST(0 AS SIGNED) END AS replicated
 FROM (
@@ -25,7 +25,7 @@ FROM (
         MAX(variable_name LIKE '%clients' AND variable_value <> '0') AS has_replicas
     FROM /*M! information_schema.global_status */ /*!50700 performance_schema.global_status */
     WHERE variable_name LIKE 'rpl_semi_sync_master%' OR variable_name LIKE 'rpl_semi_sync_source%') AS semi_sync
-WHERE CONCAT(@@read_only) NOT IN ('0', 'OFF') OR EXISTS (
+WHERE CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only <> 0 OR EXISTS (
     SELECT * FROM /*M! information_schema.global_variables */ /*!50700 performance_schema.global_variables */
     WHERE variable_name IN ('rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled') AND variable_value = 'ON')
 

@@ -100,7 +100,9 @@ impl HostPool {
             #[cfg(feature = "postgres")]
             AnyPool::Postgres(_) => "SELECT 1 WHERE NOT pg_is_in_recovery()",
             #[cfg(feature = "mysql")]
-            AnyPool::MySql(_) => "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF')",
+            AnyPool::MySql(_) => {
+                "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF') AND @@innodb_read_only = 0"
+            }
             AnyPool::Sqlite(_) => "SELECT 1",
         };
         with_pool!(&self.pool, pool => {

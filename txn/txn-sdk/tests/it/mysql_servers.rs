@@ -60,6 +60,23 @@ async fn replicated(primary: &DatabaseServer, other: &DatabaseServer) -> (Outbox
     (fixture, connect(other, Some("shop")).await)
 }
 
+/// A reader of Aurora has this setting, and `read_only=OFF`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB"]
+async fn server_with_only_innodb_read_only_is_no_primary() {
+    let server = DatabaseServer::start(DatabaseKind::MariaDb, &[("innodb-read-only", "ON")]).unwrap();
+    let pool = connect(&server, None).await.open::<MySqlPool>().await;
+    let fixture = OutboxFixture::start(DatabaseEngine::Sqlite).await;
+    let relay = TxnRelay::start_all(relay_options(&fixture), vec![relay_database(&pool)]).unwrap();
+    expect_database_error(&relay, "the database is read-only").await;
+
+    // The inboxes of all languages run this statement.
+    let (_, status) = include_str!("../../statements/mysql.sql").split_once("-- name: status").unwrap();
+    let (status, _) = status.split_once("-- name: ").unwrap();
+    let is_primary: i64 = sqlx::query_scalar(status).fetch_one(&pool).await.unwrap();
+    assert_eq!(is_primary, 0);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs MariaDB"]
 async fn administrator_writes_nothing_to_a_read_only_replica() {

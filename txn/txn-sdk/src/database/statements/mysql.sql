@@ -48,11 +48,13 @@ ROLLBACK;
 ROLLBACK AND CHAIN;
 
 -- name: select_writable
--- Servers report the setting as a number or as a word.
-START TRANSACTION READ WRITE; SELECT CAST(CONCAT(@@read_only) IN ('0', 'OFF') AS SIGNED) AS is_writable; ROLLBACK;
+-- Servers report read_only as a number or as a word. A reader of Aurora sets only innodb_read_only.
+START TRANSACTION READ WRITE;
+SELECT CAST(CONCAT(@@read_only) IN ('0', 'OFF') AND @@innodb_read_only = 0 AS SIGNED) AS is_writable; ROLLBACK;
 
 -- name: select_primary
-SELECT CONCAT_WS(' ', @@server_id, @@hostname, @@port) AS server FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF')
+SELECT CONCAT_WS(' ', @@server_id, @@hostname, @@port) AS server FROM DUAL
+WHERE CONCAT(@@read_only) IN ('0', 'OFF') AND @@innodb_read_only = 0
 
 -- name: select_innodb
 -- OceanBase's seekdb 1.4, for example, lists the engine InnoDB and accepts its settings, but ignores the lock timeout. It has none of
@@ -81,7 +83,8 @@ END AS problem
 
 -- name: insert_barrier_row
 INSERT INTO $schema.checkback_schema (one, version) SELECT $key, 0 FROM DUAL
-WHERE CONCAT(@@read_only) IN ('0', 'OFF') AND @@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@log_bin = 0 OR @@sync_binlog = 1)
+WHERE CONCAT(@@read_only) IN ('0', 'OFF') AND @@innodb_read_only = 0
+AND @@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@log_bin = 0 OR @@sync_binlog = 1)
 
 -- name: delete_barrier_row
 DELETE FROM $schema.checkback_schema WHERE one = $key
@@ -112,7 +115,8 @@ DELETE FROM $schema.checkback_database WHERE one = 1
 -- Without its lock, the read would fix the snapshot of a caller's transaction.
 SELECT (SELECT id FROM $schema.checkback_database WHERE one = 1 LOCK IN SHARE MODE) AS database_id,
     CAST(@@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@log_bin = 0 OR @@sync_binlog = 1) AS SIGNED) AS is_durable,
-    CASE WHEN CONCAT(@@read_only) IN ('0', 'OFF') THEN CONCAT_WS(' ', @@server_id, @@hostname, @@port) END AS server
+    CASE WHEN CONCAT(@@read_only) IN ('0', 'OFF') AND @@innodb_read_only = 0
+    THEN CONCAT_WS(' ', @@server_id, @@hostname, @@port) END AS server
 
 -- name: insert_markers
 INSERT INTO $schema.checkback_marker (group_id, state, tx_id, topic, message_keys) VALUES {($group_id, 1, $tx_id, $topic, $message_keys)}
