@@ -4,6 +4,8 @@
 
 #![allow(clippy::disallowed_types, reason = "test utilities probe servers with raw sockets")]
 
+#[cfg(feature = "any-pool")]
+pub mod any_pool;
 pub mod apache;
 pub mod certificate;
 pub mod child;

@@ -10,13 +10,14 @@ use mq_admin::Admin;
 use mq_client::{ClientOptions, Message, ReceivedMessage, UnixMillis, property};
 use mq_protocol::body::TxnListQuery;
 use mq_test_support::{equal, eventually, matching};
+use mq_testkit::any_pool::{AnyPool, Engine};
 use mq_testkit::cluster::{Cluster, FAST};
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
-use sqlx::{MySqlPool, PgPool, SqlitePool};
+use mq_testkit::with_pool;
 use tempfile::TempDir;
 use txn_sdk::{Consumer, Database, DedupeKey, DeliveryResult, Inbox, Msg, RawBody, TransactionId, migrations};
 
-use crate::fixture::{GROUP, ProgramOutput, Relay, TOPIC, execute, expect_published, run, send_half, start_cluster};
+use crate::fixture::{GROUP, ProgramOutput, Relay, TOPIC, expect_published, run, send_half, start_cluster};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 
@@ -31,53 +32,10 @@ const ORDERED: [&str; 3] = ["ordered-1", "ordered-2", "ordered-3"];
 /// They share an order key. The first one was too large for its broker.
 const HELD: [&str; 3] = ["rejected", "blocked-1", "blocked-2"];
 
-#[derive(Clone, Copy)]
-enum Engine {
-    Sqlite,
-    Server(DatabaseKind),
-}
-
-impl Engine {
-    fn dialect(self) -> &'static str {
-        match self {
-            Self::Sqlite => "sqlite",
-            Self::Server(DatabaseKind::Postgres) => "postgres",
-            Self::Server(DatabaseKind::MariaDb | DatabaseKind::MySql) => "mysql",
-        }
-    }
-}
-
-enum Pool {
-    Sqlite(SqlitePool),
-    Postgres(PgPool),
-    MySql(MySqlPool),
-}
-
-impl Pool {
-    async fn connect(engine: Engine, url: &str) -> Self {
-        match engine {
-            Engine::Sqlite => Self::Sqlite(SqlitePool::connect(url).await.unwrap()),
-            Engine::Server(DatabaseKind::Postgres) => Self::Postgres(PgPool::connect(url).await.unwrap()),
-            Engine::Server(_) => Self::MySql(MySqlPool::connect(url).await.unwrap()),
-        }
-    }
-}
-
-/// Evaluates an expression with the pool of sqlx that a [`Pool`] has.
-macro_rules! with_pool {
-    ($any:expr, |$pool:ident| $body:expr) => {
-        match &$any {
-            Pool::Sqlite($pool) => $body,
-            Pool::Postgres($pool) => $body,
-            Pool::MySql($pool) => $body,
-        }
-    };
-}
-
 struct TestDatabase {
     engine: Engine,
     url: String,
-    pool: Pool,
+    pool: AnyPool,
     _directory: TempDir,
 }
 
@@ -89,19 +47,18 @@ impl TestDatabase {
             Engine::Server(kind) => {
                 let server = SharedDatabaseServer::get(kind, &[]).unwrap();
                 let name = format!("upgrade_{}", TransactionId::generate()).replace('-', "");
-                let owner = Pool::connect(engine, &server.url(None)).await;
-                with_pool!(owner, |pool| execute(pool, &format!("CREATE DATABASE {name}")).await);
+                AnyPool::open(engine, &server.url(None)).execute(&format!("CREATE DATABASE {name}")).await;
                 server.url(Some(&name))
             }
         };
-        Self { engine, pool: Pool::connect(engine, &url).await, url, _directory: directory }
+        Self { engine, pool: AnyPool::open(engine, &url), url, _directory: directory }
     }
 
     /// Loads the fixture of a release, and brings its tables up to date.
     async fn upgraded(engine: Engine, release: &Path) -> Self {
         let database = Self::empty(engine).await;
         let dump = fs::read_to_string(release.join(format!("{}.sql", engine.dialect()))).unwrap();
-        with_pool!(database.pool, |pool| execute(pool, &dump).await);
+        database.pool.execute(&dump).await;
         let select = "SELECT version FROM checkback_schema";
         let version: i64 = with_pool!(database.pool, |pool| sqlx::query_scalar(select).fetch_one(pool).await.unwrap());
         database.migrate_from(usize::try_from(version).unwrap()).await;
@@ -113,21 +70,21 @@ impl TestDatabase {
         for next in (version + 1)..=migrations::ALL.len() {
             let printed = run("outbox", &["schema", self.engine.dialect(), "--version", &next.to_string()]).await;
             printed.expect(0, "");
-            with_pool!(self.pool, |pool| execute(pool, &printed.stdout).await);
+            self.pool.execute(&printed.stdout).await;
         }
     }
 
     /// Returns each column with its table and its type.
     async fn columns(&self) -> Vec<String> {
         let select = match self.pool {
-            Pool::Sqlite(_) => {
+            AnyPool::Sqlite(_) => {
                 "SELECT t.name || '.' || c.name || ' ' || c.type FROM sqlite_schema t, pragma_table_info(t.name) c ORDER BY 1"
             }
-            Pool::Postgres(_) => {
+            AnyPool::Postgres(_) => {
                 "SELECT concat(table_name, '.', column_name, ' ', data_type) FROM information_schema.columns
                 WHERE table_schema = current_schema() ORDER BY 1"
             }
-            Pool::MySql(_) => {
+            AnyPool::MySql(_) => {
                 "SELECT CAST(concat(table_name, '.', column_name, ' ', column_type) AS CHAR) FROM information_schema.columns
                 WHERE table_schema = DATABASE() ORDER BY 1"
             }

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use mq_test_support::eventually;
+use mq_testkit::any_pool::Engine;
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::database_proxy::ConnectionCutPoint;
 use mq_testkit::service::{ServiceProcess, Variant};
 
 use self::CaseTermination::{Done, Error, Killed, LostCommitResponse, Resumed, Unspecified};
-use super::database::Engine;
 use super::deployment::{Deployment, TOPIC};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,48 +4,12 @@ use std::ops::Range;
 use std::process::Command;
 
 use mq_test_support::{equal, eventually};
+use mq_testkit::any_pool::{AnyPool, Engine};
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
 use mq_testkit::database_proxy::CuttingProxy;
 use mq_testkit::process::mq_binary;
-use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
+use mq_testkit::with_pool;
 use tempfile::TempDir;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Engine {
-    Sqlite,
-    Server(DatabaseKind),
-}
-
-impl From<DatabaseKind> for Engine {
-    fn from(kind: DatabaseKind) -> Self {
-        Self::Server(kind)
-    }
-}
-
-pub(super) enum AnyPool {
-    Postgres(PgPool),
-    MySql(MySqlPool),
-    Sqlite(SqlitePool),
-}
-
-impl AnyPool {
-    pub(super) fn open(kind: DatabaseKind, url: &str) -> Self {
-        match kind {
-            DatabaseKind::Postgres => Self::Postgres(PgPool::connect_lazy(url).unwrap()),
-            DatabaseKind::MariaDb | DatabaseKind::MySql => Self::MySql(MySqlPool::connect_lazy(url).unwrap()),
-        }
-    }
-
-    pub(super) async fn execute(&self, sql: &str) {
-        let statement = sqlx::raw_sql(AssertSqlSafe(sql));
-        let executed = match self {
-            Self::Postgres(pool) => statement.execute(pool).await.map(drop),
-            Self::MySql(pool) => statement.execute(pool).await.map(drop),
-            Self::Sqlite(pool) => statement.execute(pool).await.map(drop),
-        };
-        executed.unwrap_or_else(|error| panic!("{sql}: {error}"));
-    }
-}
 
 /// How services reach their database.
 enum ServiceAccess {
@@ -74,7 +38,7 @@ impl ServiceDatabase {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("shop.db").display().to_string();
         let url = format!("sqlite://{path}");
-        let pool = AnyPool::Sqlite(SqlitePool::connect_lazy(&format!("{url}?mode=rwc")).unwrap());
+        let pool = AnyPool::open(Engine::Sqlite, &format!("{url}?mode=rwc"));
         // The drivers take SQLAlchemy's form, in which an absolute path follows three slashes.
         let access = ServiceAccess::File { url: format!("sqlite:///{path}"), _directory: directory };
         Self { engine: Engine::Sqlite, name: "main".to_owned(), url, access, pool }.with_business_tables().await
@@ -139,11 +103,7 @@ impl ServiceDatabase {
 
     /// Returns the result of a query with one column of text.
     pub(super) async fn texts(&self, sql: &'static str) -> Vec<String> {
-        match &self.pool {
-            AnyPool::Postgres(pool) => sqlx::query_scalar(sql).fetch_all(pool).await.unwrap(),
-            AnyPool::MySql(pool) => sqlx::query_scalar(sql).fetch_all(pool).await.unwrap(),
-            AnyPool::Sqlite(pool) => sqlx::query_scalar(sql).fetch_all(pool).await.unwrap(),
-        }
+        with_pool!(self.pool, |pool| sqlx::query_scalar(sql).fetch_all(pool).await.unwrap())
     }
 
     /// Returns the message keys of each row of the outbox, oldest first.
@@ -180,13 +140,8 @@ impl ServiceDatabase {
 
 /// Returns what `mq outbox schema` prints.
 pub(super) fn schema(engine: impl Into<Engine>, flags: &[&str]) -> String {
-    let engine = match engine.into() {
-        Engine::Sqlite => "sqlite",
-        Engine::Server(DatabaseKind::Postgres) => "postgres",
-        Engine::Server(DatabaseKind::MariaDb | DatabaseKind::MySql) => "mysql",
-    };
     let mut command = Command::new(mq_binary().unwrap());
-    let output = command.args(["outbox", "schema", engine]).args(flags).output().unwrap();
+    let output = command.args(["outbox", "schema", engine.into().dialect()]).args(flags).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

@@ -3,10 +3,11 @@
 use mq_client::Message;
 use mq_protocol::body::SubscriptionGroupConfig;
 use mq_test_support::{equal, eventually};
+use mq_testkit::any_pool::{AnyPool, Engine};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::service::Variant;
 
-use super::database::{AnyPool, Engine, ServiceDatabase, schema};
+use super::database::{ServiceDatabase, schema};
 use super::deployment::{CONSUMER_GROUP, Deployment, POINTS_TOPIC, TOPIC};
 use super::{in_each_language, on_postgres, test_rows};
 

@@ -6,12 +6,13 @@ use std::time::Duration;
 use mq_admin::explain::{Explanation, Stage, StepSource};
 use mq_client::{Message, Producer, UnixMillis, Verdict};
 use mq_test_support::{TIMEOUT, equal, eventually, matching};
+use mq_testkit::any_pool::Engine;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::database_proxy::ConnectionCutPoint;
 use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
 use mq_testkit::service::Variant;
 
-use super::database::{Engine, ServiceDatabase};
+use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::{in_each_language, in_each_variant, on_postgres};
 

@@ -43,7 +43,7 @@ macro_rules! test_rows {
             use mq_testkit::service::*;
 
             #[allow(unused_imports, reason = "not every claim has rows on SQLite")]
-            use crate::database::Engine::Sqlite;
+            use mq_testkit::any_pool::Engine::Sqlite;
 
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "needs a database server and the services in other languages"]

@@ -3,11 +3,12 @@
 
 use mq_client::Message;
 use mq_test_support::{equal, eventually, matching};
+use mq_testkit::any_pool::AnyPool;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::service::{ServiceProcess, Variant};
 use sqlx::{AssertSqlSafe, Connection, MySqlConnection};
 
-use super::database::{AnyPool, ServiceDatabase};
+use super::database::ServiceDatabase;
 use super::deployment::{Deployment, TOPIC};
 use super::{on_postgres, test_rows};
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use mq_test_support::TIMEOUT;
+use mq_testkit::any_pool::Engine;
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::service::{RUST_OUTBOX, Variant};
 use opentelemetry::propagation::TextMapPropagator;
@@ -32,7 +33,6 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
 
-use super::database::Engine;
 use super::deployment::{Deployment, GROUP, TOPIC};
 
 const NAME_SERVER_VARIABLE: &str = "DRIVER_NAME_SERVER";

@@ -3,11 +3,12 @@
 use std::fs;
 
 use mq_test_support::{eventually, matching};
+use mq_testkit::any_pool::Engine;
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::service::Variant;
 
 use super::crash_table::{BOTH, Outcomes, assert_settles};
-use super::database::{Engine, ServiceDatabase, schema};
+use super::database::{ServiceDatabase, schema};
 use super::deployment::Deployment;
 use super::{on_postgres, test_rows};
 
