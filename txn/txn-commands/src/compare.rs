@@ -19,7 +19,7 @@ use mq_protocol::topic;
 use txn_sdk::{CommittedMarker, MarkerList, TransactionId};
 
 use crate::config::ConfiguredDatabase;
-use crate::database::with_pool;
+use crate::pool::with_pool;
 
 /// The transactions of one comparison. All of them are in memory, with about 200 bytes each.
 const MAX_TRANSACTIONS: usize = 5_000_000;

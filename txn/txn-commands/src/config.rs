@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use database_url::location;
 use serde::Deserialize;
 use txn_sdk::{DEFAULT_GROUP, OutboxTable, RelayDatabase, RelayDatabaseOptions, RelayOptions, TxnRelay};
 
-use crate::database::{HostPool, location, with_pool};
+use crate::pool::{HostPool, with_pool};
 
 /// A database that is not connected yet.
 pub struct ConfiguredDatabase {
@@ -22,11 +23,9 @@ impl ConfiguredDatabase {
     ///
     /// # Errors
     ///
-    /// Fails if the URL is malformed, has a security option that the driver would ignore, or needs a driver that is not compiled.
-    /// No error quotes the URL.
+    /// Fails if the URL is malformed, has an option that the driver cannot obey, contradicts the schema, or needs a driver that is not
+    /// compiled. No error quotes the URL.
     pub fn new(url: &str, schema: Option<&str>, options: RelayDatabaseOptions) -> Result<Self> {
-        // A variable that holds a whole file ends with its line break.
-        let url = url.trim_end_matches(['\r', '\n']);
         Ok(Self { hosts: HostPool::new(url, schema)?, options, location: location(url) })
     }
 

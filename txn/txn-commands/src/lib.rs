@@ -3,8 +3,8 @@
 
 mod compare;
 mod config;
-mod database;
 mod http;
+mod pool;
 
 pub use compare::{Comparison, ComparisonRequest, Difference, DifferenceKind, compare};
 pub use config::{ConfiguredDatabase, read_config, start_relay};

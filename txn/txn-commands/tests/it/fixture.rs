@@ -9,6 +9,7 @@ use mq_client::{
 };
 use mq_net::Connector;
 use mq_test_support::{TIMEOUT, equal, eventually, matching};
+use mq_testkit::any_pool::AnyPool;
 use mq_testkit::cluster::{Cluster, ClusterOptions, create_topics};
 use mq_testkit::process::mq_binary;
 use mq_testkit::relay::{RelayProcess, write_shards_config};
@@ -17,7 +18,7 @@ use sqlx::{AssertSqlSafe, Executor, SqlitePool};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
-use txn_sdk::{MarkerOptions, MarkerStore, TRANSACTION_ID_PROPERTY, TransactionId};
+use txn_sdk::{MarkerOptions, MarkerStore, TRANSACTION_ID_PROPERTY, TransactionId, migrations};
 
 pub(crate) const GROUP: &str = "orders";
 pub(crate) const TOPIC: &str = "ORDER_PAID";
@@ -67,6 +68,18 @@ pub(crate) async fn send_half(cluster: &Cluster, id: TransactionId, message: Mes
 pub(crate) async fn execute(database: impl Executor<'_>, sql: &str) {
     let executed = sqlx::raw_sql(AssertSqlSafe(sql)).execute(database).await;
     executed.map(drop).unwrap_or_else(|error| panic!("{sql}: {error}"));
+}
+
+/// Runs all migrations in the pool's default schema.
+pub(crate) async fn create_tables(pool: &AnyPool) {
+    for migration in migrations::ALL {
+        let sql = match pool {
+            AnyPool::Postgres(_) => migration.postgres,
+            AnyPool::MySql(_) => migration.mysql,
+            AnyPool::Sqlite(_) => migration.sqlite,
+        };
+        pool.execute(sql).await;
+    }
 }
 
 /// Inserts outbox rows for [`TOPIC`]. `values` is a list of SQL with the further `columns` of each row: `('a', 1), ('b', 2)`.

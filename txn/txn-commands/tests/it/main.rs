@@ -15,3 +15,4 @@ mod program;
 mod several_hosts;
 mod up;
 mod upgrade;
+mod urls;

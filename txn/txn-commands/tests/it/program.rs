@@ -65,12 +65,8 @@ async fn log_never_has_the_password() {
         ("sqlite+aiosqlite", "localhost/shop", "the database URL must begin with"),
         ("postgres", "localhost:no-port/shop", "the database URL is malformed"),
         ("mysql", "localhost:3306,localhost:no-port/shop", "the database URL is malformed"),
-        ("postgres", &format!("localhost/shop?sslpassword={PASSWORD}"), "security option sslpassword"),
-        (
-            "postgres",
-            &format!("localhost/shop?host=/no/such/directory&token={PASSWORD}"),
-            "the database is unavailable",
-        ),
+        ("postgres", &format!("localhost/shop?sslpassword={PASSWORD}"), "option sslpassword"),
+        ("postgres", &format!("localhost/shop?host=/no/such/directory&token={PASSWORD}"), "option token"),
         ("oracle", "localhost/shop", "the database URL must begin with"),
     ] {
         let url = format!("{scheme}://shop:{PASSWORD}@{rest}");

@@ -77,10 +77,14 @@ const ALLOWED_EDGES: &[(&str, &[&str])] = &[
             EMBEDDED,
         ],
     ),
+    ("database-url", &[]),
     ("txn-sdk", &["mq-protocol", "mq-auth", "mq-process", "mq-client"]),
-    ("txn-commands", &["mq-protocol", "mq-files", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
+    (
+        "txn-commands",
+        &["mq-protocol", "mq-files", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk", "database-url"],
+    ),
     ("conformance", &[]),
-    ("shop-platform", &["mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk"]),
+    ("shop-platform", &["mq-process", "mq-net", "mq-http", "mq-client", "mq-admin", "txn-sdk", "database-url"]),
     ("shop-simulators", &["mq-net", "shop-platform"]),
     ("shop-analytics", &["mq-process", "txn-sdk", "shop-platform"]),
     (

@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, bail};
+use database_url::{DatabaseUrl, Engine, UrlError};
 use sqlx::pool::PoolOptions;
 use sqlx::{ConnectOptions, Connection, Executor, Pool, SqlitePool};
-
-use super::options::{mysql_url, parse, postgres_url};
-use super::syntax::{Engine, MALFORMED, engine, split_hosts};
 
 /// sqlx tries a refused connection again for this long, and reports nothing meanwhile.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,10 +28,10 @@ macro_rules! with_pool {
     ($any:expr, $pool:ident => $body:expr) => {
         match $any {
             #[cfg(feature = "postgres")]
-            $crate::database::AnyPool::Postgres($pool) => $body,
+            $crate::pool::AnyPool::Postgres($pool) => $body,
             #[cfg(feature = "mysql")]
-            $crate::database::AnyPool::MySql($pool) => $body,
-            $crate::database::AnyPool::Sqlite($pool) => $body,
+            $crate::pool::AnyPool::MySql($pool) => $body,
+            $crate::pool::AnyPool::Sqlite($pool) => $body,
         }
     };
 }
@@ -50,27 +48,14 @@ pub(crate) struct HostPool {
 
 impl HostPool {
     pub(crate) fn new(url: &str, schema: Option<&str>) -> Result<Self> {
-        let is_jdbc = url.starts_with("jdbc:");
-        let url = url.trim_start_matches("jdbc:");
-        let engine = engine(url)?;
-        if let Engine::Sqlite = engine {
-            ensure!(schema.is_none(), "SQLite has no schemas: leave the schema out");
-            return host_pool(&[url.to_owned()], AnyPool::Sqlite);
-        }
-        let mut urls = Vec::new();
-        for url in split_hosts(url) {
-            let url = parse(&url)?;
-            urls.push(if let Engine::Postgres = engine {
-                postgres_url(url, is_jdbc, schema)?
-            } else {
-                mysql_url(url, is_jdbc, schema)?
-            });
-        }
+        let DatabaseUrl { engine, hosts: urls } = DatabaseUrl::parse(url, schema)?;
         match engine {
             #[cfg(feature = "postgres")]
             Engine::Postgres => host_pool(&urls, AnyPool::Postgres),
             #[cfg(feature = "mysql")]
             Engine::MySql => host_pool(&urls, AnyPool::MySql),
+            Engine::Sqlite => host_pool(&urls, AnyPool::Sqlite),
+            #[cfg(not(all(feature = "postgres", feature = "mysql")))]
             _ => bail!(
                 "this `mq` was built for the demo, and relays only SQLite: `make mq` builds target/release/mq with the drivers of \
                  PostgreSQL and MySQL"
@@ -118,7 +103,7 @@ fn host_pool<DB: sqlx::Database>(urls: &[String], wrap: fn(Pool<DB>) -> AnyPool)
     let mut hosts = Vec::new();
     for url in urls {
         // The parser's error is left out, because it may quote a part of the password.
-        let host = url.parse::<<DB::Connection as Connection>::Options>().map_err(|_| anyhow!(MALFORMED))?;
+        let host = url.parse::<<DB::Connection as Connection>::Options>().map_err(|_| UrlError::Malformed)?;
         // sqlx would log each statement that waits for a lock as slow.
         hosts.push(host.disable_statement_logging());
     }

@@ -1,32 +1,34 @@
 //! Reads the engine, the hosts and the path from the text of a database URL.
 
-use anyhow::{Result, bail};
+use crate::error::UrlError;
 
-pub(super) const MALFORMED: &str = "the database URL is malformed: check its hosts and options, and percent-encode special \
-    characters in the password";
-
-#[derive(Clone, Copy)]
-pub(super) enum Engine {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Engine {
     Postgres,
+    /// MySQL or MariaDB.
     MySql,
     Sqlite,
 }
 
-pub(super) fn engine(url: &str) -> Result<Engine> {
-    // SQLAlchemy's URLs name a driver, as in postgresql+asyncpg://. sqlx ignores the scheme, except for SQLite.
+/// Returns the URL without the prefix `jdbc:`, and whether it had that. A variable that holds a whole file ends with its line break.
+pub(crate) fn trim(url: &str) -> (&str, bool) {
+    (url.trim_start_matches("jdbc:").trim_end_matches(['\r', '\n']), url.starts_with("jdbc:"))
+}
+
+pub(crate) fn engine(url: &str) -> Result<Engine, UrlError> {
+    // SQLAlchemy's URLs name a driver, as in postgresql+asyncpg://.
     match url.split_once([':', '+']).map(|(scheme, _)| scheme) {
         Some("postgres" | "postgresql") => Ok(Engine::Postgres),
         Some("mysql" | "mariadb") => Ok(Engine::MySql),
         Some("sqlite") if url.starts_with("sqlite:") => Ok(Engine::Sqlite),
-        _ => bail!(
-            "the database URL must begin with postgres://, mysql:// or sqlite://, or be a JDBC URL for one of them"
-        ),
+        _ => Err(UrlError::UnknownScheme),
     }
 }
 
 /// Returns the hosts and the path of a URL, without its login and its options. `None`: they might have a part of the password.
-pub(crate) fn location(url: &str) -> Option<String> {
-    let (_, rest) = url.trim_start_matches("jdbc:").split_once(':')?;
+#[must_use]
+pub fn location(url: &str) -> Option<String> {
+    let (_, rest) = trim(url).0.split_once(':')?;
     let rest = rest.trim_start_matches("//");
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     if path.contains('@') {
@@ -36,17 +38,11 @@ pub(crate) fn location(url: &str) -> Option<String> {
     Some(format!("{hosts}{}", path.split(['?', '#', ';']).next()?))
 }
 
-/// Returns one URL for each host of `scheme://user@host:port,host:port/database`, the form that libpq and JDBC drivers take.
-pub(super) fn split_hosts(url: &str) -> Vec<String> {
-    let Some((scheme, rest)) = url.split_once("://") else { return vec![url.to_owned()] };
-    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+/// Returns one address for each host of `user@host:port,host:port/database`, the form that libpq and JDBC drivers take.
+pub(crate) fn split_hosts(address: &str) -> Vec<String> {
+    let (authority, path) = address.split_at(address.find(['/', '#']).unwrap_or(address.len()));
     let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-    hosts.split(',').map(|host| format!("{scheme}://{user}{host}{path}")).collect()
-}
-
-/// The setters of [`url::Url`] encode all other special characters.
-pub(super) fn escape_percent(text: &str) -> String {
-    text.replace('%', "%25")
+    hosts.split(',').map(|host| format!("{user}{host}{path}")).collect()
 }
 
 #[cfg(test)]
