@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use database_url::{DatabaseUrl, UrlError};
 pub use mq_http::DatabaseFault;
 use sea_orm::sea_query::{CaseStatement, Expr, ExprTrait, Func, OnConflict};
 use sea_orm::{
@@ -22,9 +23,24 @@ const MAX_CONNECTIONS: u32 = 20;
 const CONNECTION_ERRORS: [ErrorKind; 4] =
     [ErrorKind::ConnectionRefused, ErrorKind::ConnectionReset, ErrorKind::BrokenPipe, ErrorKind::UnexpectedEof];
 
+const UNUSABLE_URL: &str = "the database URL is malformed, or this program was built without its driver: check the scheme, and \
+    percent-encode special characters in the password";
+
+/// Returns the URL with only options that sqlx obeys. It rejects an option that sqlx would ignore, unless that is harmless.
+pub fn driver_url(url: &str) -> Result<String, DbErr> {
+    let reason = match DatabaseUrl::parse(url, None) {
+        Ok(mut parsed) if parsed.hosts.len() == 1 => return Ok(parsed.hosts.remove(0)),
+        Ok(_) => "the database URL has several hosts: give it one address that follows the primary".to_owned(),
+        Err(UrlError::UnknownScheme) => UNUSABLE_URL.to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(DbErr::Conn(RuntimeErr::Internal(reason)))
+}
+
 /// Connects, and creates the file of an SQLite URL. A commit that returns is on disk.
 pub async fn connect(url: &str) -> Result<DatabaseConnection, DbErr> {
-    let mut options = ConnectOptions::new(url);
+    let url = driver_url(url)?;
+    let mut options = ConnectOptions::new(url.as_str());
     options.max_connections(MAX_CONNECTIONS).sqlx_logging(false);
     if !url.starts_with("sqlite:") {
         options.test_before_acquire(false);
@@ -44,11 +60,9 @@ pub async fn connect(url: &str) -> Result<DatabaseConnection, DbErr> {
     });
     Database::connect(options).await.map_err(|error| match error {
         // sea-orm quotes the whole URL, including its password.
-        DbErr::Conn(RuntimeErr::Internal(text)) if text.contains(url) => DbErr::Conn(RuntimeErr::Internal(
-            "the database URL is malformed, or this program was built without its driver: check the scheme, and \
-             percent-encode special characters in the password"
-                .to_owned(),
-        )),
+        DbErr::Conn(RuntimeErr::Internal(text)) if text.contains(url.as_str()) => {
+            DbErr::Conn(RuntimeErr::Internal(UNUSABLE_URL.to_owned()))
+        }
         error => error,
     })
 }

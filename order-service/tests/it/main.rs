@@ -26,5 +26,6 @@ mod strings;
 mod stripe;
 mod support;
 mod upgrade;
+mod urls;
 mod variables;
 mod workflows;

@@ -204,7 +204,7 @@ fn tls_options(tls: &TlsSettings) -> SslOpts {
     SslOpts::default()
         .with_root_certs(tls.root_certificate.iter().map(|path| PathBuf::from(path).into()).collect())
         .with_client_identity(identity)
-        .with_danger_accept_invalid_certs(tls.mode < TlsMode::VerifyCa)
+        .with_danger_accept_invalid_certs(tls.mode < TlsMode::VerifyIdentity)
         .with_danger_skip_domain_validation(tls.mode < TlsMode::VerifyIdentity)
         .with_danger_tls_hostname_override(tls.server_name.clone())
 }

@@ -27,7 +27,8 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects to the server, and returns the directory of the socket. The tunnel ends with its only connection.
 pub(super) async fn open(server: &DatabaseUrlParts, port: u16) -> Result<String, Error> {
-    let upgrade = TlsUpgrade { host: server.host.clone(), settings: server.tls.clone() };
+    let host = server.tls.server_name.clone().unwrap_or_else(|| server.host.clone());
+    let upgrade = TlsUpgrade { host, settings: server.tls.clone() };
     let upstream = ServerStream(connect_tcp(SocketHost::Str(&server.host), port, upgrade).await??);
     // Other users must not connect, because the client certificate may be all that the server asks for.
     let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
@@ -69,7 +70,7 @@ impl WithSocket for TlsUpgrade {
         let client_certificate = client_certificate.map(CertificateInput::from);
         let client_key = client_key.map(CertificateInput::from);
         let config = TlsConfig {
-            accept_invalid_certs: mode < TlsMode::VerifyCa,
+            accept_invalid_certs: mode < TlsMode::VerifyIdentity,
             accept_invalid_hostnames: mode < TlsMode::VerifyIdentity,
             root_cert_path: root_certificate.as_ref(),
             client_cert_path: client_certificate.as_ref(),

@@ -2,6 +2,7 @@
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
+use shop_platform::database;
 
 use crate::feed::FeedError;
 
@@ -23,7 +24,6 @@ pub(super) enum TlsMode {
     Disabled,
     Preferred,
     Required,
-    VerifyCa,
     VerifyIdentity,
 }
 
@@ -33,14 +33,15 @@ pub(super) struct TlsSettings {
     pub(super) root_certificate: Option<String>,
     pub(super) client_certificate: Option<String>,
     pub(super) client_key: Option<String>,
-    /// The name in a MySQL server's certificate, if it is not the host.
+    /// The name in the server's certificate, if it is not the host.
     pub(super) server_name: Option<String>,
 }
 
 impl DatabaseUrlParts {
     pub(super) fn parse(url: &str) -> Result<DatabaseUrlParts, FeedError> {
-        // The error says nothing of the URL, which may have a password.
-        let url = Url::parse(url).map_err(|error| FeedError::Fatal(format!("SOURCE_URL is not a URL: {error}")))?;
+        // The errors say nothing of the URL, which may have a password.
+        let url = database::driver_url(url).map_err(|error| FeedError::Fatal(format!("SOURCE_URL: {error}")))?;
+        let url = Url::parse(&url).map_err(|error| FeedError::Fatal(format!("SOURCE_URL is not a URL: {error}")))?;
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let setting = |names: &[&str]| {
             let values = url.query_pairs().filter(|(key, _)| names.contains(&&**key));
@@ -51,11 +52,17 @@ impl DatabaseUrlParts {
         let host = url.host_str().filter(|host| !host.is_empty()).map(|host| decode(host.trim_matches(['[', ']'])));
         let host = setting(&["host"]).or(host).or_else(|| variable("PGHOST"));
         let port = setting(&["port"]).or(url.port().map(|port| port.to_string())).or_else(|| variable("PGPORT"));
-        let mode = setting(&["sslmode", "ssl-mode"]).or_else(|| variable("PGSSLMODE"));
-        let root_certificate = setting(&["sslrootcert", "ssl-root-cert", "sslca", "ssl-ca"]);
+        let socket = setting(&["socket"]).or_else(|| host.clone().filter(|host| host.starts_with('/')));
+        let host = host.filter(|host| !host.starts_with('/')).unwrap_or_else(|| "localhost".to_owned());
+        let (host, server_name) = match setting(&["hostaddr"]).or_else(|| variable("PGHOSTADDR")) {
+            Some(address) => (address, Some(host)),
+            None => (host, setting(&["tls-sni-servername"])),
+        };
+        let mode = setting(&["sslmode"]);
+        let root_certificate = setting(&["sslrootcert", "ssl-ca"]);
         Ok(DatabaseUrlParts {
-            socket: setting(&["socket"]).or_else(|| host.clone().filter(|host| host.starts_with('/'))),
-            host: host.filter(|host| !host.starts_with('/')).unwrap_or_else(|| "localhost".to_owned()),
+            socket,
+            host,
             port: port.and_then(|port| port.parse().ok()),
             user: (!url.username().is_empty()).then(|| decode(url.username())),
             password: setting(&["password"]).or(url.password().map(decode)).or_else(|| variable("PGPASSWORD")),
@@ -63,9 +70,9 @@ impl DatabaseUrlParts {
             tls: TlsSettings {
                 mode: mode.as_deref().map_or(Ok(TlsMode::Preferred), TlsMode::parse)?,
                 root_certificate: root_certificate.or_else(|| variable("PGSSLROOTCERT")),
-                client_certificate: setting(&["sslcert", "ssl-cert"]).or_else(|| variable("PGSSLCERT")),
-                client_key: setting(&["sslkey", "ssl-key"]).or_else(|| variable("PGSSLKEY")),
-                server_name: setting(&["tls-sni-servername"]),
+                client_certificate: setting(&["sslcert"]).or_else(|| variable("PGSSLCERT")),
+                client_key: setting(&["sslkey"]).or_else(|| variable("PGSSLKEY")),
+                server_name,
             },
         })
     }
@@ -74,11 +81,10 @@ impl DatabaseUrlParts {
 impl TlsMode {
     /// Reads the names of PostgreSQL and of MySQL.
     fn parse(name: &str) -> Result<TlsMode, FeedError> {
-        match name.to_lowercase().as_str() {
-            "disable" | "allow" | "disabled" => Ok(TlsMode::Disabled),
+        match name {
+            "disable" | "disabled" => Ok(TlsMode::Disabled),
             "prefer" | "preferred" => Ok(TlsMode::Preferred),
             "require" | "required" => Ok(TlsMode::Required),
-            "verify-ca" | "verify_ca" => Ok(TlsMode::VerifyCa),
             "verify-full" | "verify_identity" => Ok(TlsMode::VerifyIdentity),
             _ => Err(FeedError::Fatal(format!("SOURCE_URL has the unknown TLS mode {name:?}"))),
         }
@@ -94,6 +100,7 @@ mod tests {
         let cases = [
             ("mysql://shop:p%40ss@db.example:3307/shop", "db.example", Some(3307), Some("p@ss"), None),
             ("postgres://shop@[::1]/shop?port=5433&password=secret", "::1", Some(5433), Some("secret"), None),
+            ("postgres://shop@db/shop?hostaddr=127.0.0.1&password=Xk+9ab", "127.0.0.1", None, Some("Xk+9ab"), None),
             ("mysql://root@localhost/shop?socket=/tmp/socket", "localhost", None, None, Some("/tmp/socket")),
             (
                 "postgres://root@localhost/shop?host=/tmp/pg&options=-c%20a%3Db",
@@ -117,7 +124,8 @@ mod tests {
             ("mysql://db/shop", Some(TlsMode::Preferred)),
             ("mysql://db/shop?ssl-mode=REQUIRED", Some(TlsMode::Required)),
             ("mysql://db/shop?ssl-mode=disabled&sslmode=verify_identity", Some(TlsMode::VerifyIdentity)),
-            ("postgres://db/shop?sslmode=verify-ca", Some(TlsMode::VerifyCa)),
+            ("mysql://db/shop?tls=true", Some(TlsMode::VerifyIdentity)),
+            ("postgres://db/shop?sslmode=verify-ca", None),
             ("postgres://db/shop?sslmode=yes", None),
         ];
         for (url, mode) in cases {
