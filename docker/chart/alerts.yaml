@@ -132,6 +132,7 @@ groups:
         expr: >-
           max by (namespace, job, database, group) (outbox_has_relay) == 0
           or max by (namespace, job, database) (txn_relay_database_up) == 0
+          or max by (namespace, job, database) (txn_relay_unserved_outboxes) > 0
           or (
             max by (namespace, job, database) (last_over_time(outbox_has_relay[1d]))
             unless max by (namespace, job, database) (outbox_has_relay)

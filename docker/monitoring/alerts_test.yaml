@@ -284,6 +284,18 @@ tests:
           - exp_labels: {job: rust, severity: critical}
             exp_annotations: {summary: "No relay publishes an outbox of rust."}
 
+  - name: CheckbackNoRelay fires when the outbox of another schema has no relay
+    interval: 1m
+    input_series:
+      - series: 'txn_relay_unserved_outboxes{job="orders", instance="r", database="d"}'
+        values: 0x5 1x25
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackNoRelay
+        exp_alerts:
+          - exp_labels: {job: orders, database: d, severity: critical}
+            exp_annotations: {summary: "No relay publishes an outbox of orders."}
+
   - name: CheckbackNoRelay fires when no relay can use a database
     interval: 1m
     input_series:

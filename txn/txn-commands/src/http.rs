@@ -61,6 +61,8 @@ fn encode_metrics(relay: &TxnRelay, registry: &Registry) -> prometheus::Result<S
     let up = IntGaugeVec::new(Opts::new("txn_relay_database_up", "1 if the database is usable."), &["database"])?;
     let help = "For how long the oldest expired row has been due for deletion.";
     let due = IntGaugeVec::new(Opts::new("inbox_oldest_due_row_seconds", help), &["database"])?;
+    let help = "Outboxes in other schemas that have waiting rows and no relay.";
+    let unserved = IntGaugeVec::new(Opts::new("txn_relay_unserved_outboxes", help), &["database"])?;
     let mut backlog_gauges = Vec::new();
     for sample in OutboxBacklog::default().samples() {
         backlog_gauges.push(IntGaugeVec::new(Opts::new(sample.name, sample.help), &["database", "group"])?);
@@ -72,9 +74,10 @@ fn encode_metrics(relay: &TxnRelay, registry: &Registry) -> prometheus::Result<S
             }
         }
         due.with_label_values(&[database.name.as_str()]).set(database.oldest_due_row_seconds.cast_signed());
+        unserved.with_label_values(&[database.name.as_str()]).set(database.unserved_schemas.len() as i64);
         up.with_label_values(&[database.name.as_str()]).set(i64::from(database.error.is_none()));
     }
     let mut families = registry.gather();
-    families.extend([up, due].iter().chain(&backlog_gauges).flat_map(Collector::collect));
+    families.extend([up, due, unserved].iter().chain(&backlog_gauges).flat_map(Collector::collect));
     TextEncoder::new().encode_to_string(&families)
 }

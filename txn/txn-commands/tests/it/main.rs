@@ -13,6 +13,7 @@ mod many_databases;
 mod outbox;
 mod program;
 mod several_hosts;
+mod unserved;
 mod up;
 mod upgrade;
 mod urls;

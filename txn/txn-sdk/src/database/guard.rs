@@ -93,7 +93,7 @@ impl ConnectionGuard {
     }
 
     async fn run_within(&mut self, limit: Duration, mut query: Query<'_>) -> Result<SqlOutput, DatabaseError> {
-        query.schema = self.session.endpoint.schema.get().cloned();
+        query.schema = query.schema.take().or_else(|| self.session.endpoint.schema.get().cloned());
         let requests = query.requests(self.engine());
         if requests.is_empty() {
             return Ok(SqlOutput::default());

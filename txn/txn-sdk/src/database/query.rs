@@ -152,6 +152,12 @@ impl<'v> Query<'v> {
         self
     }
 
+    /// Names the tables of this quoted schema instead of the pool's.
+    pub(crate) fn in_schema(mut self, schema: Arc<str>) -> Self {
+        self.schema = Some(schema);
+        self
+    }
+
     pub(crate) fn run(self, executor: &'v mut dyn SqlExecutor) -> SqlFuture<'v, SqlOutput> {
         executor.run(self)
     }

@@ -119,6 +119,8 @@ statements! {
         SetOutboxState = "set_outbox_state",
         ClearOutboxRejection = "clear_outbox_rejection",
         SelectBacklogs = "select_backlogs",
+        SelectCatalog = "select_catalog" only on MySql | Postgres,
+        ListOtherSchemas = "list_other_schemas" only on MySql | Postgres,
         SelectLeases = "select_leases",
         AcquireLease = "acquire_lease",
         ReleaseLease = "release_lease",

@@ -2,13 +2,15 @@
 //! [`TxnRelay`] runs publishers for services in any language and for many databases, and deletes their old rows.
 //!
 //! In a [`TxnRelay`], each [database] has a task that opens and serves it. Each producer [group] has one client for all its
-//! databases. They meet only in the [table], so no database waits for another.
+//! databases. They meet only in the [table], so no database waits for another. One task looks for [unserved]
+//! outboxes in the other schemas of all databases.
 
 mod database;
 mod group;
 mod publisher;
 mod report;
 mod table;
+mod unserved;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -116,6 +118,9 @@ pub struct RelayDatabaseStatus {
     pub backlogs: BTreeMap<String, OutboxBacklog>,
     /// For how many seconds its oldest expired inbox row has been due for deletion.
     pub oldest_due_row_seconds: u64,
+    /// The other schemas of its server whose outbox has waiting rows and no relay. They are not an [error](Self::error) of this
+    /// database. If several databases of the relay see the same schemas, the first one lists them.
+    pub unserved_schemas: Vec<String>,
 }
 
 /// Publishes the rows that services insert into `checkback_outbox`, once each and in commit order. It also deletes old marker
@@ -191,6 +196,9 @@ impl TxnRelay {
             };
             tasks.spawn(supervisor.supervise("the task of a database", task.run()).instrument(span));
         }
+        let searching =
+            supervisor.supervise("the search for unserved outboxes", unserved::search_repeatedly(table.clone()));
+        tokio::spawn(stopped.clone().run_until_cancelled_owned(searching));
         Ok(Self { table, groups, tasks, supervisor, _stop_on_drop: stopped.clone().drop_guard(), stopped })
     }
 
@@ -226,6 +234,7 @@ impl TxnRelay {
                 error: panic.as_deref().or(entry.error()).map(str::to_owned),
                 backlogs,
                 oldest_due_row_seconds: entry.inbox_lag.seconds(),
+                unserved_schemas: entry.unserved_schemas.iter().cloned().collect(),
             }
         };
         self.table.read().iter().map(status).collect()

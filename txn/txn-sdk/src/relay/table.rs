@@ -1,6 +1,9 @@
 //! The id and the health of each database of a relay. The databases' tasks write it, and the groups route checkbacks by it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use tokio::sync::watch;
 
@@ -34,6 +37,7 @@ pub(super) struct DatabaseEntry {
     markers: BTreeMap<String, MarkerStore>,
     pub(super) relay: Arc<RelayHandle>,
     pub(super) inbox_lag: Arc<CleanupLag>,
+    pub(super) unserved_schemas: BTreeSet<String>,
     health: Health,
 }
 
@@ -48,6 +52,7 @@ impl DatabaseEntry {
             markers: BTreeMap::new(),
             relay: Arc::default(),
             inbox_lag: Arc::default(),
+            unserved_schemas: BTreeSet::new(),
             health: Health::Opening,
         }
     }
@@ -126,6 +131,14 @@ impl DatabaseTable {
             }
             entry.health = health;
             is_changed
+        });
+    }
+
+    /// Changes the unserved schemas of a database. Nobody waits for them, so it wakes no task.
+    pub(super) fn update_unserved(&self, index: usize, change: impl FnOnce(&mut BTreeSet<String>)) {
+        self.0.send_if_modified(|entries| {
+            change(&mut entries[index].unserved_schemas);
+            false
         });
     }
 

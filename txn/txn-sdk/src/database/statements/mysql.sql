@@ -300,6 +300,16 @@ SELECT CAST(page.producer_group AS BINARY) AS producer_group, count(*) AS waitin
 FROM (SELECT seq, producer_group, state, created_ms FROM $schema.checkback_outbox WHERE seq > $after ORDER BY seq LIMIT $limit) page
 GROUP BY page.producer_group
 
+-- name: select_catalog
+SELECT CAST(CONCAT_WS(' ', @@hostname, @@port, @@datadir, CURRENT_USER()) AS CHAR) AS name
+
+-- name: list_other_schemas
+-- A denied SELECT would make the SDK replace its connections, so this asks for the privilege.
+SELECT CAST(found.name AS CHAR) AS name, CAST(CONCAT('`', REPLACE(found.name, '`', '``'), '`') AS CHAR) AS quoted
+FROM (SELECT table_schema AS name FROM information_schema.columns
+    WHERE table_name IN ('checkback_outbox', 'checkback_lease') AND column_name = 'producer_group' AND privileges LIKE '%select%'
+    AND table_schema <> DATABASE() GROUP BY table_schema HAVING count(*) >= 2) found
+
 -- name: select_leases
 -- A lease that ends too late was written before the clock was set back, and counts as expired.
 SELECT producer_group, holder FROM $schema.checkback_lease

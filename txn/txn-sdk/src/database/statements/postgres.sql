@@ -263,6 +263,16 @@ UPDATE $schema.checkback_outbox SET state = 'ready', last_error = NULL WHERE seq
 FROM (SELECT seq, producer_group, state, created_ms FROM $schema.checkback_outbox WHERE seq > $after ORDER BY seq LIMIT $limit) page
 GROUP BY producer_group
 
+-- name: select_catalog
+/*NO LOAD BALANCE*/ SELECT concat_ws(' ', pg_postmaster_start_time(), current_database(), current_user) AS name
+
+-- name: list_other_schemas
+/*NO LOAD BALANCE*/ SELECT nspname::text AS name, quote_ident(nspname) AS quoted
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relname IN ('checkback_outbox', 'checkback_lease') AND NOT pg_table_is_visible(c.oid)
+    AND has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid)
+GROUP BY nspname HAVING count(*) = 2
+
 -- name: select_leases
 -- A lease that ends too late was written before the clock was set back, and counts as expired.
 /*NO LOAD BALANCE*/ SELECT producer_group, holder FROM $schema.checkback_lease

@@ -178,6 +178,12 @@ SELECT producer_group, count(*) AS waiting, count(*) FILTER (WHERE state = 'reje
 FROM (SELECT seq, producer_group, state, created_ms FROM checkback_outbox WHERE seq > $after ORDER BY seq LIMIT $limit)
 GROUP BY producer_group
 
+-- name: select_catalog
+none
+
+-- name: list_other_schemas
+none
+
 -- name: select_leases
 -- A lease that ends too late was written before the clock was set back, and counts as expired.
 SELECT producer_group, holder FROM checkback_lease
