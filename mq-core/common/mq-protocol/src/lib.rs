@@ -12,6 +12,7 @@ pub mod codes;
 mod coercion;
 pub mod command;
 pub mod compression;
+pub mod dead_letter;
 pub mod drain;
 pub mod ext;
 pub mod fingerprint;

@@ -166,7 +166,7 @@ pub struct GroupSummary {
     /// The dead letters on disk.
     #[serde(skip_serializing_if = "is_default")]
     pub dead_letters: u64,
-    /// The dead letters that no operator has closed. The offset of `TOOLS_CONSUMER` in their topic says where they begin.
+    /// The dead letters that are neither resent nor dismissed.
     #[serde(skip_serializing_if = "is_default")]
     pub open_dead_letters: u64,
     /// The unconsumed messages in files that have reached three quarters of `fileReservedTime`.
