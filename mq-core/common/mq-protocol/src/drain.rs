@@ -111,8 +111,8 @@ impl DrainReport {
                 Some(format!("no group reads {topic}: start one, or drain with --ignore-topic"))
             }
             (RemainderKind::DeadLetters, Some(group)) => Some(format!(
-                "dead letters stay until you act: run `mq admin message resend {group} --key KEY` for each, dismiss \
-                 them in the console, or drain with `--ignore-topic {topic}`"
+                "dead letters stay until you act: resend or dismiss those that `mq admin group dead {group}` shows, \
+                 or drain with `--ignore-topic {topic}`"
             )),
             _ => None,
         })

@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod checkback;
 pub(crate) mod cluster;
+pub(crate) mod dead_letters;
 pub(crate) mod deletions;
 pub(crate) mod disk_space;
 pub(crate) mod drain;
@@ -17,6 +18,7 @@ pub(crate) mod rebalance;
 pub(crate) mod recording;
 pub(crate) mod registration;
 pub(crate) mod retention;
+pub(crate) mod retry_moves;
 pub(crate) mod revival;
 pub(crate) mod scrub;
 pub(crate) mod time_series;

@@ -13,7 +13,7 @@ use tracing::{error, warn};
 
 use crate::broker::retention_state::{LastUnreadScan, warning_period};
 use crate::broker::topic_expiry::TopicExpiry;
-use crate::broker::{Broker, Log, MetadataTables};
+use crate::broker::{Broker, Log};
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Limit of the log lines in one round. The metrics include all groups.
@@ -24,27 +24,6 @@ pub(crate) struct UnreadMessageCount {
     pub(crate) group: String,
     pub(crate) topic: String,
     pub(crate) count: u64,
-}
-
-/// The dead letters of one group.
-#[derive(Default)]
-pub(crate) struct DeadLetterCount {
-    pub(crate) stored: u64,
-    /// Those that no operator has closed.
-    pub(crate) open: u64,
-}
-
-pub(crate) fn dead_letters(log: &Log, metadata: &MetadataTables, group: &str) -> DeadLetterCount {
-    let topic = topic::dead_letter_topic(group);
-    let queues = metadata.topics.get(&topic).map_or(0, |config| config.read_queue_nums);
-    let mut count = DeadLetterCount::default();
-    for queue in (0..queues).map(QueueId) {
-        let bounds = log.known_bounds(&topic, queue);
-        let closed = metadata.offsets.get(topic::TOOLS_GROUP, &topic, queue).unwrap_or(QueueOffset::ZERO);
-        count.stored += bounds.max.0.saturating_sub(bounds.min.0);
-        count.open += bounds.max.0.saturating_sub(closed.max(bounds.min).0);
-    }
-    count
 }
 
 /// Returns the end of the files that have expired or will do so within the [`warning_period`]. With a tier, no message

@@ -5,7 +5,7 @@ mod archive;
 mod archive_files;
 mod config_update;
 mod control_records;
-mod dead_letter;
+pub(crate) mod dead_letters;
 mod delivery_hook;
 pub(crate) mod drain_state;
 mod errors;
@@ -74,6 +74,7 @@ use archive_files::ArchiveFiles;
 pub(crate) use config_update::REPLICATED_FIELD;
 pub use config_update::{SettingOverridesError, is_replicated};
 pub(crate) use control_records::AuditRecorder;
+use dead_letters::DeadLetterStates;
 pub(crate) use delivery_hook::ReadHook;
 pub use delivery_hook::{DeliveryHook, HookedConsumer};
 pub(crate) use leader_state::LeaderState;
@@ -106,6 +107,7 @@ pub struct Broker {
     pub(crate) metadata: MetadataTables,
     pub(crate) transactions: Coordinator,
     pub(crate) delivery: PopAndDelayState,
+    pub(crate) dead_letters: Arc<DeadLetterStates>,
     pub(crate) peers: PeerRegistries,
     pub(crate) access: AccessControl,
     pub(crate) metrics: Metrics,
@@ -264,20 +266,30 @@ impl Broker {
                 unique_keys: UniqueKeyGenerator::new(store_host.ip()),
                 broker_properties: BrokerAddedProperties::new(REGION, TRACE_ON, &config.cluster_name),
             },
+            dead_letters: Arc::default(),
             peers: PeerRegistries::new(&config),
             access: AccessControl::default(),
             metrics: Metrics { started_at: now, stats, instruments: Arc::new(BrokerMetricInstruments::new()) },
         });
-        broker.subscribe_to_store();
-        broker.apply_drain_state();
-        broker.protect_log(&broker.metadata.users.load());
-        if leads {
-            broker.start_recording();
-        }
-        if broker.replication.role.master().is_some() {
-            broker.create_initial_user().map_err(StartError::InitialUser)?;
-        }
+        broker.start(leads)?;
         Ok(broker)
+    }
+
+    /// Does what needs the whole broker before anybody else uses it.
+    fn start(&self, leads: bool) -> Result<(), StartError> {
+        self.subscribe_to_store();
+        self.apply_drain_state();
+        self.protect_log(&self.metadata.users.load());
+        if leads {
+            self.lead_dead_letters()?;
+            self.start_recording();
+        } else {
+            self.dead_letters.catch_up(&self.log)?;
+        }
+        if self.replication.role.master().is_some() {
+            self.create_initial_user().map_err(StartError::InitialUser)?;
+        }
+        Ok(())
     }
 
     fn subscribe_to_store(&self) {
@@ -291,11 +303,13 @@ impl Broker {
         log.store.subscribe(Arc::new(sink));
         log.store.subscribe(Arc::new(leader_state.notifiers.clone()));
         log.store.subscribe(self.delivery.lite.clone());
+        log.store.subscribe(self.dead_letters.clone());
     }
 
     /// Reads the part of the log that was not committed at the start. It may wait for the disk.
     pub(crate) fn read_rest_of_log(&self) -> Result<(), ReadError> {
         self.log.deletions.apply(&self.log.store)?;
+        self.lead_dead_letters()?;
         self.transactions.lead()?;
         self.delivery.pops.catch_up(&self.metadata.offsets)?;
         self.leader_state.schedule.lock().recover()

@@ -30,6 +30,7 @@ use crate::peers::held_requests::HeldRequests;
 use crate::peers::name_servers::NameServerState;
 use crate::peers::rate_limiter::RateLimiter;
 use crate::peers::rate_shares::RateShares;
+use crate::peers::recent_pops::RecentPops;
 use crate::peers::reminders::PendingRebalanceNotifications;
 use crate::peers::selector::{FilterCache, MessageSelector};
 use crate::stats::{BrokerMetricInstruments, Stats};
@@ -141,6 +142,7 @@ pub(crate) struct PeerRegistries {
     pub(crate) reminders: PendingRebalanceNotifications,
     pub(crate) filters: FilterCache,
     pub(crate) held: Arc<HeldRequests>,
+    pub(crate) recent_pops: RecentPops,
     /// The token bucket of each group with a rate. Housekeeping removes those of deleted groups.
     pub(crate) rate_limiters: Mutex<HashMap<String, Arc<Mutex<RateLimiter>>>>,
     pub(crate) rate_shares: Mutex<RateShares>,
@@ -158,6 +160,7 @@ impl PeerRegistries {
             reminders: PendingRebalanceNotifications::default(),
             filters: FilterCache::default(),
             held: Arc::new(HeldRequests::new(&config.pop)),
+            recent_pops: RecentPops::default(),
             rate_limiters: Mutex::default(),
             rate_shares: Mutex::default(),
             rate_claims: Mutex::default(),

@@ -14,7 +14,7 @@ use tracing::error;
 
 use super::log::DurabilityState;
 use crate::config::delay_levels::{self, DelayLevels};
-use crate::control::TimerImportRecord;
+use crate::control::{DeadLetterRecord, TimerImportRecord};
 use crate::delivery::scheduled_messages;
 use crate::failure::StoreFailure;
 use crate::peers::held_requests::HeldRequests;
@@ -45,6 +45,9 @@ impl DispatchRules for BrokerRecordRules {
     }
 
     fn followers(&self, record: &StoredMessage) -> usize {
+        if let Some(resend) = DeadLetterRecord::from_message(&record.message) {
+            return resend.copies;
+        }
         match TimerImportRecord::read(&record.message) {
             Some(import) => import.timers,
             None => txn_coordinator::followers(record),

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tracing::error;
 
-use super::record::{ControlRecord, DELETIONS};
+use super::record::{ControlRecord, DELETIONS, read_visible, visible_offsets};
 
 /// Tracks which deletion records a broker has applied to its queues.
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl TopicDeletionTracker {
     /// Returns the topics of which the log has a committed deletion.
     pub(crate) fn topics(store: &Store) -> Result<HashSet<String>, ReadError> {
         let mut topics = HashSet::new();
-        for offset in offsets(store, QueueOffset::ZERO) {
+        for offset in visible_offsets(store, DELETIONS, QueueOffset::ZERO) {
             topics.extend(read(store, offset)?.map(|deletion| deletion.topic));
         }
         Ok(topics)
@@ -62,7 +62,7 @@ impl TopicDeletionTracker {
     /// Removes the messages of committed deletions from their queues. It may wait for the disk.
     pub(crate) fn apply(&self, store: &Store) -> Result<(), ReadError> {
         let mut next = self.next.lock();
-        for offset in offsets(store, *next) {
+        for offset in visible_offsets(store, DELETIONS, *next) {
             if let Some(TopicDeletion { at, topic, ends }) = read(store, offset)? {
                 let by_queue = ends.iter().map(|(_, queue, end)| (*queue, *end)).collect();
                 self.applied.write().insert(topic.clone(), AppliedDeletion { at, ends: by_queue });
@@ -95,25 +95,9 @@ impl StoreListener for TopicDeletionTracker {
     }
 }
 
-/// Returns the offsets of the readable deletion records from `from` on.
-fn offsets(store: &Store, from: QueueOffset) -> impl Iterator<Item = QueueOffset> {
-    let bounds = store.queue_bounds(topic::CONTROL, DELETIONS);
-    // A queue gets its entries a moment before the visible mark passes their records.
-    let is_visible = move |offset: &QueueOffset| {
-        store.log_offset(topic::CONTROL, DELETIONS, *offset).ok().flatten().is_none_or(|at| at < store.visible())
-    };
-    (from.max(bounds.min).0..bounds.max.0).map(QueueOffset).take_while(is_visible)
-}
-
 /// Returns `None` for a record that has expired or is damaged.
 fn read(store: &Store, offset: QueueOffset) -> Result<Option<TopicDeletion>, ReadError> {
-    let entry = store.entry(topic::CONTROL, DELETIONS, offset);
-    let record = match entry.and_then(|entry| entry.map_or(Ok(None), |entry| store.read(entry.log_offset))) {
-        Ok(None) => return Ok(None),
-        Ok(Some(stored)) => ControlRecord::read(&stored.message).map(|record| (stored.log_offset, record)),
-        Err(error) if error.is_damage() => Err(error.to_string()),
-        Err(error) => return Err(error),
-    };
+    let Some(record) = read_visible(store, DELETIONS, offset)? else { return Ok(None) };
     match record {
         Ok((at, ControlRecord::TopicDeleted(topic, ends))) => Ok(Some(TopicDeletion { at, topic, ends })),
         other => {

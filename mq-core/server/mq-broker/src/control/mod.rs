@@ -1,10 +1,11 @@
 //! Control records carry what a master knows besides messages through the log, so that every replica of a group, and a
 //! restore from the archive, has it at the same offset. This folder knows the tables as JSON and bytes only.
 //!
-//! A master outside a group writes them only while the tier is on. Every master records deletions of topics and imports
-//! of timers.
+//! A master outside a group writes them only while the tier is on. Every master records deletions of topics, imports
+//! of timers, and the states of dead letters.
 
 mod archive_rules;
+mod dead_letters;
 mod deletions;
 mod imports;
 mod record;
@@ -12,6 +13,7 @@ mod recorder;
 mod replay;
 
 pub(crate) use archive_rules::ControlRecordRules;
+pub(crate) use dead_letters::{ClosedDeadLetters, DeadLetterRecord};
 pub(crate) use deletions::TopicDeletionTracker;
 pub(crate) use imports::TimerImportRecord;
 pub(crate) use record::{ControlRecord, RECORDS, ReplicatedTableName};

@@ -8,6 +8,7 @@
 //! queue 2   flag 1   JSON of Record::Audit; no snapshot has these lines, so a start reads all of them
 //! queue 3   flag 1   JSON of Record::Deleted; every master writes these
 //! queue 4   flag 1   JSON of Record::TimersImported; its timers follow it in the log
+//! queue 5   flag 1   JSON of Record::DeadLetters; the copies of a resend follow it in the log
 //! ```
 //!
 //! A new kind of record, or a new table, needs a new version of the group's protocol (`mq-replica/src/group/wire.rs`),
@@ -19,10 +20,11 @@ use bytes::Bytes;
 use mq_protocol::ids::{Epoch, LogOffset, QueueId, QueueOffset, ReplicaId, UnixMillis};
 use mq_protocol::record::Message;
 use mq_protocol::{ByteString, body, sys_flag, topic};
-use mq_store::QueueEnd;
+use mq_store::{QueueEnd, ReadError, Store};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::dead_letters::DeadLetterRecord;
 use super::imports::TimerImportRecord;
 
 pub(crate) const RECORDS: QueueId = QueueId(0);
@@ -30,6 +32,7 @@ pub(super) const SNAPSHOTS: QueueId = QueueId(1);
 pub(super) const AUDIT: QueueId = QueueId(2);
 pub(super) const DELETIONS: QueueId = QueueId(3);
 pub(super) const IMPORTS: QueueId = QueueId(4);
+pub(super) const DEAD_LETTERS: QueueId = QueueId(5);
 
 const JSON: i32 = 1;
 const OFFSET_CHANGES: i32 = 2;
@@ -97,6 +100,7 @@ pub(crate) enum ControlRecord {
     /// The topic's messages before this record are deleted. Its queues continue at these ends.
     TopicDeleted(String, Vec<QueueEnd>),
     TimersImported(TimerImportRecord),
+    DeadLetters(DeadLetterRecord),
     /// A line of the audit file of this replica.
     Audit(ReplicaId, Value),
     /// A `Table` that is JSON already. It is read as a `Table`.
@@ -143,5 +147,33 @@ impl ControlRecord {
             ALL_OFFSETS => Ok(Self::AllOffsets(message.body.clone())),
             flag => Err(format!("unknown flag {flag}")),
         }
+    }
+}
+
+/// A record with its log offset, or the reason why it is damaged or unknown.
+type DecodedRecord = Result<(LogOffset, ControlRecord), String>;
+
+/// Returns the offsets of a queue's readable records from `from` on.
+pub(super) fn visible_offsets(store: &Store, queue: QueueId, from: QueueOffset) -> impl Iterator<Item = QueueOffset> {
+    let bounds = store.queue_bounds(topic::CONTROL, queue);
+    // A queue gets its entries a moment before the visible mark passes their records.
+    let is_visible = move |offset: &QueueOffset| {
+        store.log_offset(topic::CONTROL, queue, *offset).ok().flatten().is_none_or(|at| at < store.visible())
+    };
+    (from.max(bounds.min).0..bounds.max.0).map(QueueOffset).take_while(is_visible)
+}
+
+/// Returns `None` for a record that has expired.
+pub(super) fn read_visible(
+    store: &Store,
+    queue: QueueId,
+    offset: QueueOffset,
+) -> Result<Option<DecodedRecord>, ReadError> {
+    let entry = store.entry(topic::CONTROL, queue, offset);
+    match entry.and_then(|entry| entry.map_or(Ok(None), |entry| store.read(entry.log_offset))) {
+        Ok(None) => Ok(None),
+        Ok(Some(stored)) => Ok(Some(ControlRecord::read(&stored.message).map(|record| (stored.log_offset, record)))),
+        Err(error) if error.is_damage() => Ok(Some(Err(error.to_string()))),
+        Err(error) => Err(error),
     }
 }

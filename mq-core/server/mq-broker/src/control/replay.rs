@@ -105,6 +105,7 @@ impl ControlRecordReplayer {
             ControlRecord::EpochOpened { .. }
             | ControlRecord::TopicDeleted(..)
             | ControlRecord::TimersImported(_)
+            | ControlRecord::DeadLetters(_)
             | ControlRecord::SerializedTable(..) => {}
             ControlRecord::SnapshotBegin => self.all_offsets = Some(Vec::new()),
             ControlRecord::AllOffsets(part) => self.all_offsets.iter_mut().for_each(|parts| parts.push(part.clone())),

@@ -9,8 +9,8 @@ use tracing::error;
 
 use crate::background::registration;
 use crate::background::{
-    archive, checkback, cluster, deletions, drain, expansion, housekeeping, lite, rate_claims, rebalance, recording,
-    retention, revival, time_series, topic_retention, transactions,
+    archive, checkback, cluster, dead_letters, deletions, drain, expansion, housekeeping, lite, rate_claims, rebalance,
+    recording, retention, retry_moves, revival, time_series, topic_retention, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -58,6 +58,7 @@ impl TaskGroup {
             tasks.task("archiving", archive::run);
         }
         tasks.task("deletion of topics", deletions::run);
+        tasks.task("reading of dead letters' states", dead_letters::run);
         tasks.task("indexing of lite topics", lite::run);
         tasks.task("rebalance notification", rebalance::run);
         tasks.task("expiry of held requests", async |broker, stop| {
@@ -82,6 +83,8 @@ impl TaskGroup {
         if broker.replication.leading_recorder().is_some() {
             tasks.task("recording of tables", recording::run);
         }
+        tasks.task("import of dead letters' states", dead_letters::run_import);
+        tasks.task("move of retries", retry_moves::run);
         tasks.task("copy of groups from other brokers", expansion::run);
         // The drain starts before the timer driver, which must know the cutoff so as not to deliver exported timers.
         tasks.task("drain", drain::run);

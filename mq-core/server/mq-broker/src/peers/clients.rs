@@ -263,6 +263,11 @@ impl Clients {
         self.0.lock().consumers.subscribed_to(topic)
     }
 
+    /// Returns the group and the topic of each subscription of a member that also subscribes to its retry topic.
+    pub(crate) fn subscriptions_beside_retries(&self) -> Vec<(String, String)> {
+        self.0.lock().consumers.subscriptions_beside_retries()
+    }
+
     /// Returns the groups in which some members are known to pop, and others are not.
     pub(crate) fn groups_with_pull_and_pop_members(&self) -> Vec<String> {
         self.0.lock().consumers.names_where(ConsumerGroup::has_pull_and_pop_members)

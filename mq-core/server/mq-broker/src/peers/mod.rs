@@ -11,6 +11,7 @@ pub(crate) mod name_servers;
 pub(crate) mod pending_pull;
 pub(crate) mod rate_limiter;
 pub(crate) mod rate_shares;
+pub(crate) mod recent_pops;
 pub(crate) mod reminders;
 pub(crate) mod routes;
 pub(crate) mod rpc;

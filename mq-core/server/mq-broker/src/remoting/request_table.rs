@@ -8,7 +8,7 @@ use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 
 use super::handlers::{
-    admin, cluster, consume, describe, drain, groups, lite, produce, queries, replica, settle, users,
+    admin, cluster, consume, dead_letters, describe, drain, groups, lite, produce, queries, replica, settle, users,
 };
 use super::reply::HandlerResult;
 use crate::broker::Requirement;
@@ -69,6 +69,12 @@ fn find(code: i32) -> Option<RequestTableRow> {
         SEARCH_OFFSET_BY_TIMESTAMP => single(OffsetByTime, queries::offset_by_time),
         QUERY_MESSAGE => single(FindMessages, queries::by_key),
         VIEW_MESSAGE_BY_ID => single(FindMessages, queries::by_position),
+        LIST_DEAD_LETTERS => single(ReadDeadLetters, dead_letters::list),
+        SUMMARIZE_DEAD_LETTERS => single(ReadDeadLetters, dead_letters::summarize),
+        RESEND_DEAD_LETTERS => single(ResendDeadLetters, dead_letters::resend),
+        DISMISS_DEAD_LETTERS => single(DismissDeadLetters, dead_letters::dismiss),
+        REDELIVER_MESSAGE => single(Redeliver, dead_letters::redeliver),
+        SKIP_MESSAGE => single(SkipMessage, dead_letters::skip),
         CHANGE_DRAIN => single(ChangeDrain, drain::change),
         GET_DRAIN_REPORT => single(DescribeDrain, drain::report),
         PREPARE_SUCCESSOR => single(Inherit, drain::prepare_successor),

@@ -76,6 +76,14 @@ operations! {
     ConsumeDirectly:          GroupAndTopic[Sub],        Any,           None,       false,     true;
     QueryAssignment:          GroupAndTopic[Sub],        Any,           Leadership, true,      true;
 
+    // The topic is that of the group's dead letters. A resend also needs the permission to read them.
+    ReadDeadLetters:          Topic[Sub|Get],            LeadingMaster, Leadership, false,     true;
+    ResendDeadLetters:        Group[Sub],                InSyncMaster,  None,       false,     true;
+    DismissDeadLetters:       GroupAndTopic[Sub|Update], InSyncMaster,  None,       false,     true;
+    Redeliver:                GroupAndTopic[Sub],        InSyncMaster,  None,       false,     true;
+    // It records the tables itself.
+    SkipMessage:              GroupAndTopic[Update],     InSyncMaster,  None,       false,     true;
+
     // Only Pub and Sub create a missing topic.
     QueryRoute:               Metadata[Pub|Sub|Get],     Any,           None,       true,      true;
     // Any user may join or leave a producer group.

@@ -285,6 +285,10 @@ fn register_filter(
     let filter = Arc::new(selector(broker, request, mode)?);
     let key = GroupTopic { group: request.group.clone(), topic: request.topic.clone() };
     broker.peers.register_filter(from, &key, &filter, broker.clock.uptime())?;
+    // A pop of a retry topic reads that topic itself.
+    if !mq_protocol::topic::is_retry(&key.topic) {
+        broker.peers.recent_pops.note(key, from);
+    }
     Ok(filter)
 }
 

@@ -1,5 +1,6 @@
-//! Where a dead letter goes that an operator sends again. Tools send it to the group's retry topic, which only
-//! consumers that pull read. So a message that was popped goes on to the retry topic of its pops.
+//! Where a dead letter goes that Apache's tools send again. They send it to the group's retry topic, which only
+//! consumers that pull read. So a message that was popped goes on to the retry topic of its pops. Such a send changes no
+//! dead letter's state.
 //!
 //! A tool cannot name that topic itself. Its name depends on the broker's settings, and a send to it would count as the
 //! retry of a group named `GROUP_TOPIC`.
@@ -7,7 +8,6 @@
 use std::sync::Arc;
 
 use mq_protocol::body::TopicConfig;
-use mq_protocol::lite::LiteGroupSettings;
 
 use super::SendRequest;
 use crate::broker::Broker;
@@ -40,16 +40,8 @@ impl<'h> PoppedDeadLetter<'h> {
     /// Returns the topic in which the group finds the message, and creates it if necessary.
     pub(super) fn retry_topic(&self, broker: &Broker) -> Result<Arc<TopicConfig>, BrokerError> {
         let Self { group, topic } = *self;
-        let metadata = &broker.metadata;
-        metadata.topic(topic)?;
-        let settings = metadata.group(group)?;
-        if LiteGroupSettings::from_group(&settings).is_some() {
-            return Err(BrokerError::invalid_message(format!(
-                "group [{group}] consumes lite topics, so it gets no message a second time; send a new one to \
-                 topic[{topic}], or consume the group's dead letters"
-            )));
-        }
-        let name = broker.settings.config.pop.retry_topic_kind().topic(topic, group);
-        Ok(metadata.topics.pop_retry(name, broker.clock.now())?)
+        broker.metadata.topic(topic)?;
+        broker.group_with_retries(group)?;
+        broker.pop_retry_topic(group, topic)
     }
 }

@@ -12,9 +12,10 @@ use mq_store::backend::{Backend, CrashBackend};
 use mq_test_support::{equal, eventually};
 
 use crate::access::recall;
+use crate::dead_letters::dismiss_all;
 use crate::harness::{BrokerEnv, Client, PullBuilder, SendBuilder, TestBroker, end};
 use crate::pop::{call_ok, pop, popped};
-use crate::retention::{HOUR, clean};
+use crate::retention::{HOUR, clean, metric};
 use crate::retries::back;
 
 const FILE_BYTES: u64 = 256 << 10;
@@ -168,6 +169,15 @@ async fn sends_resume_by_expiry_although_a_waiting_delivery_keeps_the_oldest_fil
         eventually("the waiting messages are delivered", async || equal(client.max_offset(topic, 0).await, count))
             .await;
     }
+}
+
+#[tokio::test]
+async fn dead_letters_are_dismissed_on_a_full_disk() {
+    let (_disk, _env, broker, mut client) = start().await;
+    fill_with_dead_letters(&mut client).await;
+    let open = client.max_offset("%DLQ%g", 0).await;
+    assert_eq!(dismiss_all(&mut client).await, open);
+    assert_eq!(metric(&broker, "checkback_open_dead_letters"), 0);
 }
 
 #[tokio::test]

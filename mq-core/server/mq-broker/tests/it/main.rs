@@ -16,6 +16,7 @@ mod commit_order;
 mod consumer_control;
 mod consumer_offsets;
 mod damage;
+mod dead_letters;
 mod delays;
 mod drain;
 mod expansion;

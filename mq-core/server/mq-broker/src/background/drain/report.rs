@@ -12,7 +12,6 @@ use mq_protocol::topic;
 use super::successor::usable_queues;
 use super::{decision, is_in_drain};
 use crate::background::expansion::user_topics;
-use crate::background::unread::dead_letters;
 use crate::broker::Broker;
 use crate::broker::drain_state::DrainPhase;
 use crate::delivery::lite::{LiteParent, LiteProgress};
@@ -303,11 +302,10 @@ impl<'b> RemainderCounter<'b> {
     }
 
     fn add_dead_letters(&mut self) {
-        let Broker { log, metadata, .. } = self.broker;
-        for topic in BTreeSet::from_iter(metadata.topics.read_queues().into_keys()) {
-            if let Some(group) = topic.strip_prefix(topic::DLQ_PREFIX) {
-                self.add(RemainderKind::DeadLetters, &topic, group, dead_letters(log, metadata, group).open);
-            }
+        let broker = self.broker;
+        for group in broker.groups_with_dead_letter_topic() {
+            let open = broker.count_dead_letters(&group).open;
+            self.add(RemainderKind::DeadLetters, &topic::dead_letter_topic(&group), &group, open);
         }
     }
 }

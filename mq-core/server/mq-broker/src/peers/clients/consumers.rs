@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use mq_protocol::body::{ConsumeFromWhere, ConsumeType, ConsumerData, HeartbeatData, MessageModel, Subscription};
-use mq_protocol::topic::RETRY_PREFIX;
+use mq_protocol::topic::{RETRY_PREFIX, retry_topic};
 
 use super::filters::{FilterConflict, FilterTable, GroupTopic};
 use super::memberships::GroupsByConnection;
@@ -182,6 +182,19 @@ impl Consumers {
 
     pub(super) fn names_where(&self, wanted: impl Fn(&ConsumerGroup) -> bool) -> Vec<String> {
         self.groups.iter().filter(|(_, group)| wanted(group)).map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(super) fn subscriptions_beside_retries(&self) -> Vec<(String, String)> {
+        let mut found = Vec::new();
+        for (name, group) in &self.groups {
+            let retries = retry_topic(name);
+            let members = group.members.values().filter(|member| member.subscriptions.contains_key(&retries));
+            let topics: HashSet<&String> = members.flat_map(|member| member.subscriptions.keys()).collect();
+            found.extend(
+                topics.into_iter().filter(|topic| **topic != retries).map(|topic| (name.clone(), topic.clone())),
+            );
+        }
+        found
     }
 
     pub(super) fn subscribed_to(&self, topic: &str) -> Vec<String> {

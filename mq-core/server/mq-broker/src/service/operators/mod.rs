@@ -3,6 +3,7 @@
 
 mod cleanup;
 mod consumers;
+mod dead_letters;
 mod drain;
 mod due_messages;
 mod inspection;

@@ -63,7 +63,7 @@ impl Service {
     }
 }
 
-fn apply(
+pub(super) fn apply(
     broker: &Arc<Broker>,
     by: &str,
     header: &ResetOffset,

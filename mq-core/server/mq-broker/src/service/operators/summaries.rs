@@ -103,7 +103,7 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
         topics.filter_map(|topic| add_topic(broker, &topic, &mut summary)).chain(lite.oldest.map(StoreOrder::At)).min();
     // A damaged record leaves its group without this value, and must not hide the other groups.
     summary.waiting_since = oldest.and_then(|oldest| oldest.known_time(&broker.log)).map(|time| time.0);
-    let dead_letters = unread::dead_letters(&broker.log, &broker.metadata, name);
+    let dead_letters = broker.count_dead_letters(name);
     summary.dead_letters = dead_letters.stored;
     summary.open_dead_letters = dead_letters.open;
     for unread in unread::expiring_in_group(broker, name, expiring_until).unwrap_or_default() {

@@ -17,6 +17,7 @@ use mq_protocol::header::{
 use serde_json::json;
 use tracing::warn;
 
+use super::dead_letters::{dismiss_group, dismiss_topic};
 use crate::broker::{Broker, Requirement, Target};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::clients::{ConsumerGroup, RegisteredClient};
@@ -70,7 +71,8 @@ impl Service {
             })
     }
 
-    /// Deletes a topic with its messages and offsets, and the retry topics that pops made for it.
+    /// Deletes a topic with its messages and offsets, and the retry topics that pops made for it. It dismisses the
+    /// topic's dead letters.
     pub fn delete_topic(&self, from: &Connection, topic: ByteString) -> PendingResult<'_, ()> {
         let writes_catalog = self.writes_catalog;
         self.begin(from, Operation::DeleteTopic, [Target::Topic(&topic)]).run_blocking(move |broker| {
@@ -123,8 +125,8 @@ impl Service {
             })
     }
 
-    /// Deletes a group. Its retries go with its offsets, or a new group of its name would get all of them again.
-    /// A deletion in the catalog always includes the offsets.
+    /// Deletes a group, and dismisses its dead letters. Its retries go with its offsets, or a new group of its name
+    /// would get all of them again. A deletion in the catalog always includes the offsets.
     pub fn delete_group(&self, from: &Connection, header: DeleteSubscriptionGroup) -> PendingResult<'_, ()> {
         let DeleteSubscriptionGroup { group_name, clean_offset } = header;
         let writes_catalog = self.writes_catalog;
@@ -139,7 +141,8 @@ impl Service {
         })
     }
 
-    /// Deletes a group's offsets and pops in one topic, so that its messages no longer count as unread.
+    /// Deletes a group's offsets and pops in one topic, so that its messages no longer count as unread. It dismisses
+    /// the group's dead letters of that topic.
     pub fn unsubscribe_group(&self, from: &Connection, header: UnsubscribeGroup) -> PendingResult<'_, ()> {
         let UnsubscribeGroup { group, topic } = header;
         let by = from.audit_name();
@@ -265,7 +268,7 @@ pub(crate) fn delete_group(broker: &Broker, group: &str, with_offsets: bool) -> 
         delete_topics(broker, &broker.retry_topics(group))?;
         broker.metadata.offsets.forget_group(group);
     }
-    Ok(())
+    dismiss_group(broker, group)
 }
 
 fn unsubscribe(broker: &Broker, by: &str, group: &str, topic: &str) -> Result<(), BrokerError> {
@@ -283,7 +286,9 @@ fn unsubscribe(broker: &Broker, by: &str, group: &str, topic: &str) -> Result<()
         return Err(reject("a connected consumer subscribes to it; stop that consumer first"));
     }
     let offsets = &broker.metadata.offsets;
+    let dismiss = || dismiss_topic(broker, &[group.to_owned()], topic);
     if offsets.queue_offsets(group, topic).is_empty() {
+        dismiss();
         return Ok(());
     }
     let entry = AuditEntry::new("unsubscribe group", group).with_change(topic);
@@ -296,13 +301,16 @@ fn unsubscribe(broker: &Broker, by: &str, group: &str, topic: &str) -> Result<()
         offsets.forget(group, topic, queue);
     }
     offsets.write_journal_blocking();
+    dismiss();
     Ok(())
 }
 
 pub(crate) fn delete_topic(broker: &Broker, topic: &str) -> Result<(), BrokerError> {
     let groups = broker.metadata.offsets.groups_of(topic);
     let retries = groups.iter().flat_map(|group| broker.pop_retry_topics(group, topic));
-    delete_topics(broker, &retries.chain([topic.to_owned()]).collect::<Vec<_>>())
+    delete_topics(broker, &retries.chain([topic.to_owned()]).collect::<Vec<_>>())?;
+    dismiss_topic(broker, &broker.groups_with_dead_letter_topic(), topic);
+    Ok(())
 }
 
 fn delete_topics(broker: &Broker, names: &[String]) -> Result<(), BrokerError> {

@@ -139,7 +139,8 @@ impl Server {
     }
 
     fn request(&self, caller: &Caller, (code, fields, body): Step) -> Command {
-        let mut request = Command::request(code).with_body(body);
+        let message = self.variables.get("$message").map_or("", String::as_str);
+        let mut request = Command::request(code).with_body(body.replace("$message", message));
         for (name, value) in fields.split('&').filter_map(|field| field.split_once('=')) {
             let value = match (caller, value) {
                 (Caller::User(user, _), "$user") => user.as_str(),

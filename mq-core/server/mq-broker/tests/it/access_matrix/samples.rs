@@ -18,6 +18,7 @@ pub(super) enum Needs {
 }
 
 /// The code, what it needs, the header's fields, and the body. A field's value that begins with `$` is a variable.
+/// A body may contain `$message`.
 pub(super) type Sample = (i32, Needs, &'static str, &'static str);
 
 const ANY_USER: Needs = Rights(&[]);
@@ -29,6 +30,10 @@ const CONSUME: Needs = Rights(&[("Group:packers", &["Sub"]), ("Topic:orders", &[
 const READ_OFFSET: Needs = Rights(&[("Group:packers", &["Sub", "Get"]), ("Topic:orders", &["Sub", "Get"])]);
 const COMMIT_OFFSET: Needs = Rights(&[("Group:packers", &["Sub", "Update"]), ("Topic:orders", &["Sub", "Update"])]);
 const RESET_OFFSETS: Needs = Rights(&[("Group:packers", &["Update"]), ("Topic:orders", &["Update"])]);
+const READ_DEAD: Needs = Rights(&[("Topic:%DLQ%packers", &["Sub", "Get"])]);
+const RESEND_DEAD: Needs = Rights(&[("Group:packers", &["Sub"]), ("Topic:%DLQ%packers", &["Sub", "Get"])]);
+const DISMISS_DEAD: Needs =
+    Rights(&[("Group:packers", &["Sub", "Update"]), ("Topic:%DLQ%packers", &["Sub", "Update"])]);
 const GET_TOPIC: Needs = Rights(&[("Topic:orders", &["Get"])]);
 const GET_GROUP: Needs = Rights(&[("Group:packers", &["Get"])]);
 const GET_BOTH: Needs = Rights(&[("Group:packers", &["Get"]), ("Topic:orders", &["Get"])]);
@@ -118,6 +123,12 @@ pub(super) const BROKER: &[Sample] = &[
     (CLONE_GROUP_OFFSET, CLONE, "srcGroup=packers&destGroup=spare", ""),
     (INVOKE_BROKER_TO_RESET_OFFSET, RESET_OFFSETS, "group=packers&topic=orders&timestamp=-1&isForce=true", ""),
     (UNSUBSCRIBE_GROUP, RESET_OFFSETS, "group=packers&topic=orders", ""),
+    (SKIP_MESSAGE, RESET_OFFSETS, "", r#"{"group":"packers","topic":"orders"}"#),
+    (LIST_DEAD_LETTERS, READ_DEAD, "", r#"{"selection":{"group":"packers"}}"#),
+    (SUMMARIZE_DEAD_LETTERS, READ_DEAD, "", r#"{"group":"packers"}"#),
+    (RESEND_DEAD_LETTERS, RESEND_DEAD, "", r#"{"selection":{"group":"packers"}}"#),
+    (DISMISS_DEAD_LETTERS, DISMISS_DEAD, "", r#"{"group":"packers"}"#),
+    (REDELIVER_MESSAGE, CONSUME, "", r#"{"group":"packers","logOffset":$message}"#),
     (RESUME_CHECK_HALF_MESSAGE, Rights(&[("Topic:orders", &["Update"])]), "msgId=$id", ""),
 
     (GET_ALL_TOPIC_CONFIG, ANY_USER, "", ""),

@@ -107,9 +107,9 @@ fn oldest_unconsumed(broker: &Broker, backlogs: &BTreeMap<String, Backlog>, now:
 }
 
 pub(super) fn open_dead_letters(broker: &Broker) -> MetricFamily {
-    let mut family = gauge_family("checkback_open_dead_letters", "Dead letters that no operator has closed");
+    let mut family = gauge_family("checkback_open_dead_letters", "Dead letters that are neither resent nor dismissed");
     for group in &user_groups(broker) {
-        let count = unread::dead_letters(&broker.log, &broker.metadata, group);
+        let count = broker.count_dead_letters(group);
         family.push(vec![label("consumer_group", group)], count.open);
     }
     family

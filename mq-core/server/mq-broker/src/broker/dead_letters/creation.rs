@@ -14,7 +14,7 @@ use mq_protocol::properties::{MAX_PROPERTIES_BYTES, name};
 use mq_protocol::record::{Message, StoredMessage};
 use tracing::warn;
 
-use super::Broker;
+use crate::broker::Broker;
 use crate::delivery::pop::retry_copy;
 use crate::error::BrokerError;
 
