@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mq_client::{ReceivedMessage, TraceRecord};
 use mq_protocol::body::{InboxStatus, TxnDetails};
+use mq_protocol::dead_letter::DeadLetterState;
 use mq_protocol::fingerprint::MessageContentHash;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::properties::name;
@@ -163,6 +164,10 @@ pub(super) struct GroupFacts {
     /// Copies of the message for further tries, in order.
     pub(super) retries: Vec<RetryFacts>,
     pub(super) dead_at: Option<UnixMillis>,
+    /// The offset id of the last dead letter. It is empty without `dead_at`.
+    pub(super) dead_letter_id: String,
+    /// The state of that dead letter, if its broker reports one.
+    pub(super) dead_letter_state: Option<DeadLetterState>,
     /// The handler's last error, if its client sends it.
     pub(super) error: Option<String>,
     /// What a connected member or a relay has found in the group's inbox. `None`: nobody reports an inbox.
@@ -174,7 +179,7 @@ pub(super) struct GroupFacts {
 }
 
 impl GroupFacts {
-    /// Returns true if the message is a dead letter and was not sent again since.
+    /// Returns true if the message became a dead letter, and no later copy of it was found.
     pub(super) fn is_dead(&self) -> bool {
         self.dead_at.is_some_and(|at| self.retries.last().is_none_or(|retry| retry.at <= at))
     }

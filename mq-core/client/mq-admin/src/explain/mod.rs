@@ -135,8 +135,8 @@ pub struct MissingStep {
 pub enum Remedy {
     /// Start a consumer of this group.
     StartConsumer { group: String },
-    /// Send the group's dead letters with this key again.
-    Resend { group: String, key: String },
+    /// Send the group's dead letter with this offset id again.
+    Resend { group: String, id: String },
     /// Have the broker ask the producer about this half message now.
     Check { broker: String, half: u64 },
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mq_client::TraceRecord;
 use mq_protocol::body::InboxStatus;
+use mq_protocol::dead_letter::{DeadLetterState, SKIPPED_ERROR};
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::throttle::Pause;
 
@@ -58,7 +59,7 @@ impl ExplanationBuilder<'_> {
         if let Some(at) = facts.dead_at {
             self.step(id, at, Stage::DeadLetter, StepSource::Log, format!("a dead letter of {group}"));
             if facts.is_dead() {
-                return self.dead(message, facts);
+                return self.dead(message, facts, at);
             }
         }
         if let Some(retry) = facts.retries.last() {
@@ -143,23 +144,44 @@ impl ExplanationBuilder<'_> {
         format!("{group} failed it; try {number} {when}")
     }
 
-    /// Returns the key by which `resend` finds the dead letter. The user's key finds the dead letters of all its
-    /// messages at once. It is not used if that would repeat a message that is handled by now.
+    /// Returns the key by which `resend` finds the dead letter. The user's key finds the open dead letters of all its
+    /// messages at once. It is not used if a broker that keeps no states would repeat a message that is handled by now.
     fn resend_key<'k>(&'k self, message: &'k MessageFacts, group: &str) -> &'k str {
         let in_group = |message: &'k MessageFacts| message.groups.iter().filter(|facts| *facts.group == *group);
         let mut dead = self.facts.messages.iter().flat_map(in_group).filter(|facts| facts.dead_at.is_some());
-        if self.facts.all_topics && dead.all(GroupFacts::is_dead) { &self.facts.key } else { &message.id }
+        let is_safe = dead.all(|facts| facts.is_dead() || facts.dead_letter_state.is_some());
+        if self.facts.all_topics && is_safe { &self.facts.key } else { &message.id }
     }
 
-    fn dead(&mut self, message: &MessageFacts, facts: &GroupFacts) {
-        let group = &facts.group;
+    fn dead(&mut self, message: &MessageFacts, facts: &GroupFacts, at: UnixMillis) {
+        let GroupFacts { group, dead_letter_id: id, .. } = facts;
         let tries = facts.retries.last().map(|retry| format!(" after {} tries", retry.number)).unwrap_or_default();
-        let why = format!("{group} moved it to the dead letters{tries}: its handler failed every time");
-        let key = self.resend_key(message, group).to_owned();
-        let text =
-            format!("fix the handler, then send the message again: `{}`", message_command("resend", group, &key));
-        let remedy = Some(Remedy::Resend { group: group.clone(), key });
-        self.undelivered(message, facts, None, why, SuggestedFix { text, remedy });
+        match facts.dead_letter_state.unwrap_or_default() {
+            DeadLetterState::Open => {
+                let why = if facts.error.as_deref() == Some(SKIPPED_ERROR) {
+                    format!("an operator has skipped it for {group}, which moved it to the dead letters")
+                } else {
+                    format!("{group} moved it to the dead letters{tries}: its handler failed every time")
+                };
+                let command = message_command("resend", group, self.resend_key(message, group));
+                let text = format!("fix the handler, then send the message again: `{command}`");
+                let remedy = Some(Remedy::Resend { group: group.clone(), id: id.clone() });
+                self.undelivered(message, facts, None, why, SuggestedFix { text, remedy });
+            }
+            DeadLetterState::Dismissed => {
+                let why = format!("{group} moved it to the dead letters{tries}, and an operator has dismissed it");
+                let command = format!("mq admin message resend {} --id {id} --dismissed", shell::quoted(group));
+                self.undelivered(message, facts, None, why, format!("if it is needed after all: `{command}`"));
+            }
+            DeadLetterState::Resent => {
+                let what = format!(
+                    "{group} gets it again: an operator has sent it, but the copy was not found, for example because its body \
+                     was corrected; `{}` lists the copy if it has failed",
+                    message_command("dead", group, &message.id)
+                );
+                self.step(&message.id, at, Stage::Operator, StepSource::Broker, what);
+            }
+        }
     }
 
     /// Handles a message before the group's position. Without a trace nobody knows whether the group handled it, or

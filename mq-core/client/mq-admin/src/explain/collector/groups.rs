@@ -10,6 +10,7 @@ use mq_protocol::body::{
     Subscription,
 };
 use mq_protocol::ids::UnixMillis;
+use mq_protocol::pop::PopTopicKind;
 use mq_protocol::properties::name;
 use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic;
@@ -19,7 +20,6 @@ use super::rejection::{default_if_unknown, none_if_rejected};
 use super::search::FactCollector;
 use crate::GroupProgress;
 use crate::explain::facts::{DelayedMessageFacts, GroupFacts, MessageFacts, RetryFacts, RetryState, SendCause};
-use crate::resend::retry_topics;
 
 /// The time for all searches of inboxes by relays. A database that hangs takes seconds for each message and group.
 const MAX_INBOX_SEARCH_MS: u64 = 10_000;
@@ -90,7 +90,13 @@ impl FactCollector<'_> {
         let clients = state.members.iter().flat_map(|members| &members.connection_set);
         let mut retries = Vec::new();
         let mut errors = Vec::new();
-        for topic in retry_topics(group, Some(&*message.topic)) {
+        // The state is read before the retries, so that the copy of a resent dead letter is among them.
+        let dead = self.copies(&topic::dead_letter_topic(group), message).await?;
+        let mut dead_letter_state = None;
+        if let Some(last) = dead.last() {
+            dead_letter_state = none_if_rejected(Box::pin(self.admin.dead_letter_state(group, last)).await)?.flatten();
+        }
+        for topic in retry_topics(group, &message.topic) {
             let copies = self.copies(&topic, message).await?;
             for copy in &copies {
                 let passed = self.committed(group, &copy.queue).await?.is_some_and(|next| next > copy.queue_offset.0);
@@ -118,7 +124,6 @@ impl FactCollector<'_> {
         }
         retries.sort_by_key(|retry| retry.at);
         let popped = self.popped(group, message).await?;
-        let dead = self.copies(&topic::dead_letter_topic(group), message).await?;
         errors.extend(
             dead.iter().map(|copy| (copy.store_timestamp, copy.property(name::HANDLER_ERROR).map(str::to_owned))),
         );
@@ -147,6 +152,8 @@ impl FactCollector<'_> {
             delivered_offset: state.delivered_offset(&message.queue),
             retries,
             dead_at: dead.last().map(|copy| copy.store_timestamp),
+            dead_letter_id: dead.last().map(|copy| copy.offset_message_id.to_string()).unwrap_or_default(),
+            dead_letter_state,
             error: errors.into_iter().max_by_key(|(at, _)| *at).and_then(|(_, error)| error),
             inbox_error: inbox.as_ref().err().cloned(),
             inbox: inbox.unwrap_or_default(),
@@ -216,6 +223,12 @@ impl GroupTopicSnapshot {
         let progress = self.progress.queues.iter().find(|progress| progress.queue == *queue);
         progress.map_or(0, |progress| progress.committed.0 + progress.in_flight - progress.popped)
     }
+}
+
+/// Returns the retry topics of a group: the one for consumers that pull, then those for consumers that pop `popped`.
+fn retry_topics(group: &str, popped: &str) -> Vec<String> {
+    let pops = PopTopicKind::RETRIES.map(|mark| mark.topic(popped, group));
+    std::iter::once(topic::retry_topic(group)).chain(pops).collect()
 }
 
 /// Returns the error of a delivery that is not acknowledged yet, with its time.

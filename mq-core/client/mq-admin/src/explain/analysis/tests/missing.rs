@@ -1,5 +1,6 @@
 //! Tests every step that can be missing, with its likely cause and its remedy.
 
+use mq_protocol::dead_letter::DeadLetterState;
 use mq_protocol::throttle::Pause;
 
 use super::*;
@@ -469,6 +470,20 @@ fn each_missing_step_is_named_with_its_cause_and_what_to_do() {
     }
 }
 
+fn dead_letter(facts: &mut MessageKeyFacts, state: DeadLetterState) {
+    let group = retried(facts, RetryState::Done);
+    group.dead_at = Some(UnixMillis(14_000));
+    group.dead_letter_id = "D1".into();
+    group.dead_letter_state = Some(state);
+}
+
+#[test]
+fn resent_dead_letter_is_not_missing_when_its_copy_has_another_body() {
+    let mut facts = consumed_transaction();
+    dead_letter(&mut facts, DeadLetterState::Resent);
+    assert_eq!(analyze(&facts).missing, []);
+}
+
 #[test]
 fn a_missing_step_has_a_remedy_unless_a_person_has_to_decide() {
     let remedy = |change: fn(&mut MessageKeyFacts)| {
@@ -478,8 +493,9 @@ fn a_missing_step_has_a_remedy_unless_a_person_has_to_decide() {
     };
     let start = Remedy::StartConsumer { group: "packets".into() };
     assert_eq!(remedy(|facts| unread(facts).consumers = 0), Some(start));
-    let resend = Remedy::Resend { group: "packets".into(), key: "order-7".into() };
-    assert_eq!(remedy(|facts| retried(facts, RetryState::Done).dead_at = Some(UnixMillis(14_000))), Some(resend));
+    let resend = Remedy::Resend { group: "packets".into(), id: "D1".into() };
+    assert_eq!(remedy(|facts| dead_letter(facts, DeadLetterState::Open)), Some(resend));
+    assert_eq!(remedy(|facts| dead_letter(facts, DeadLetterState::Dismissed)), None);
     let TransactionFacts { broker, half, .. } = consumed_transaction().transactions.remove(0);
     assert_eq!(remedy(|facts| status(open(facts)).checks = Some(0)), Some(Remedy::Check { broker, half }));
     assert_eq!(remedy(|facts| open(facts).producers = 0), None);
