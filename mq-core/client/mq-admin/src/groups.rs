@@ -7,17 +7,18 @@ use mq_protocol::ByteString;
 use mq_protocol::body::{
     BrokerConsumeStats, ConsumeStats, ConsumeTimeSpans, ConsumerConnections, ConsumerRunningInfoBody, LiteGroupInfo,
     MessageQueue, PoppedMessageQuery, PoppedMessageState, ProducerConnections, ProducerTable, RequestModeSetting,
-    StuckKey, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable,
+    StuckKey, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable, to_json,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
+use mq_protocol::dead_letter::SkipRequest;
 use mq_protocol::header::{
     self, CloneGroupOffset, ConsumerConnectionList, ConsumerRunningInfo, DeleteSubscriptionGroup, GetLiteGroupInfo,
     GroupName, ProducerConnectionList, ResetOffset, ResetOffsetOptions,
 };
-use mq_protocol::ids::{QueueOffset, UnixMillis};
+use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 
-use crate::{Admin, Master, NO_TOPIC};
+use crate::{Admin, Master, NO_TOPIC, none_if_unsupported};
 
 /// The setting with which a broker resets offsets itself.
 const SERVER_SIDE_RESET: &str = "useServerSideResetOffset";
@@ -390,6 +391,25 @@ impl Admin {
             )));
         }
         Ok(QueueOffsetReset { queue, from: Some(offset), to: QueueOffset(offset.0 + 1) })
+    }
+
+    /// Makes the group's next message of a queue a dead letter, and moves the group behind it. Apache's broker only moves the
+    /// group.
+    pub async fn skip_message(
+        &self,
+        group: &str,
+        queue: &MessageQueue,
+        offset: QueueOffset,
+    ) -> Result<(), ClientError> {
+        let topic = queue.topic.clone();
+        let body = SkipRequest { group: group.to_owned(), topic, queue: QueueId(queue.queue_id), offset };
+        let command = Command::request(request::SKIP_MESSAGE).with_body(to_json(&body));
+        for master in self.masters_named(Some(&queue.broker_name)).await? {
+            if none_if_unsupported(self.call(&master, command.clone()).await)?.is_none() {
+                self.reset_queue(group, queue, offset.plus(1)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Resets a group's offset in one queue. Connected consumers continue there. Fails at a broker that leaves resets

@@ -62,6 +62,17 @@ impl<'a> GroupConsumers<'a> {
         self.brokers.is_empty()
     }
 
+    /// Returns true if the consumers at the message's broker pop, so that the broker cannot pass a message to one of them.
+    /// [`Admin::redeliver`] reaches those.
+    #[must_use]
+    pub fn only_pop(&self, message: &ReceivedMessage) -> bool {
+        self.brokers.get(&message.queue.broker_name).is_some_and(|(_, members)| match members.consume_type {
+            ConsumeType::ConsumePop => true,
+            ConsumeType::ConsumeActively => members.connection_set.iter().any(|client| client.grpc_version.is_some()),
+            ConsumeType::ConsumePassively => false,
+        })
+    }
+
     /// Asks the group's inboxes about a message. `None`: no inbox responded.
     pub async fn inbox(&self, message: &ReceivedMessage) -> Option<InboxStatus> {
         let (master, members) = self.brokers.get(&message.queue.broker_name)?;

@@ -22,7 +22,6 @@ mod parked_messages;
 mod queue_reader;
 mod relays;
 mod replicas;
-mod resend;
 mod runtime_stats;
 mod search;
 pub mod shell;
@@ -46,15 +45,15 @@ use serde::de::DeserializeOwned;
 
 pub use brokers::{CleanupResult, CleanupTarget};
 pub use controller::ControllerStatus;
-pub use dead_letters::{DeadLetterQueue, DeadLetterStats};
+pub use dead_letters::{DeadLetter, DeadLetterAction, DeadLetterOutcome, DeadLetterPosition, DeadLetterScan};
 pub use groups::{GroupProgress, OffsetResetTarget, QueueOffsetReset, QueueProgress};
 pub use inboxes::{GroupConsumers, InboxRepeatOutcome, InboxSkipCounts};
 pub use lags::ConsumerLag;
 pub use mq_protocol::body::SubscriptionGroupConfig;
+pub use mq_protocol::dead_letter::DeadLetterState;
 pub use parked_messages::{HalfMessageResumeSummary, ParkedHalfMessages};
 pub use relays::{RelaySurvey, RelayedOutbox};
 pub use replicas::{ReplicaLogMismatch, ReplicaQueueEndMismatch, verify_replica_status};
-pub use resend::{DeadLetterIdentity, DeadLetterSummary, ResendError, ResentDeadLetter};
 pub use runtime_stats::RuntimeStats;
 pub use search::{MessageFilter, MessageSearch, SearchCursor, SearchPage};
 pub use throttle::GroupRateStatus;
@@ -231,6 +230,14 @@ impl Master {
 fn from_json<T: DeserializeOwned>(address: &ByteString, request: i32, response: &Command) -> Result<T, ClientError> {
     body::from_json("valid response", &response.body)
         .map_err(|error| CallError::unreadable(address, request, error).into())
+}
+
+/// Turns the rejection of a broker that does not know a request into `None`.
+fn none_if_unsupported<T>(response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match response {
+        Err(ClientError::Call(error)) if error.code() == Some(response::REQUEST_CODE_NOT_SUPPORTED) => Ok(None),
+        response => response.map(Some),
+    }
 }
 
 /// The codes of a rejection that mean that the topic is not on this broker.

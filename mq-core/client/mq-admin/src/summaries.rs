@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use mq_client::ClientError;
 use mq_protocol::body::{GroupSummary, TopicConfigTable, TopicListQuery, TopicSummaries, TopicSummary, to_json};
-use mq_protocol::codes::{request, response};
+use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::topic;
 
-use crate::{Admin, Master};
+use crate::{Admin, Master, none_if_unsupported};
 
 impl Admin {
     /// Returns a page of the topics of these brokers.
@@ -74,8 +74,11 @@ impl Admin {
         }
         for topic in self.topics().await? {
             let Some(name) = topic.strip_prefix(topic::DLQ_PREFIX) else { continue };
-            if rows.iter().any(|row| row.name == name) {
-                rows.extend(self.dead_letter_queues(name).await?.iter().map(|queue| GroupSummary {
+            if !rows.iter().any(|row| row.name == name) {
+                continue;
+            }
+            for master in masters {
+                rows.extend(self.dead_letter_queues(master, name).await?.iter().map(|queue| GroupSummary {
                     dead_letters: queue.end.0.saturating_sub(queue.first.0),
                     open_dead_letters: queue.end.0 - queue.open.0,
                     ..named(name)
@@ -83,6 +86,22 @@ impl Admin {
             }
         }
         Ok(rows)
+    }
+
+    /// Returns the number of a group's open dead letters. Unlike a summary by error, it reads none of them.
+    pub async fn open_dead_letters(&self, group: &str) -> Result<u64, ClientError> {
+        let mut count = 0;
+        for master in self.masters().await? {
+            let list = self.read::<Vec<GroupSummary>>(&master, Command::request(request::LIST_GROUPS)).await;
+            count += match none_if_unsupported(list)? {
+                Some(rows) => rows.iter().find(|row| row.name == group).map_or(0, |row| row.open_dead_letters),
+                None => {
+                    let queues = self.dead_letter_queues(&master, group).await?;
+                    queues.iter().map(|queue| queue.end.0 - queue.open.0).sum::<u64>()
+                }
+            };
+        }
+        Ok(count)
     }
 
     /// Adds the members and the age of the lag to a row that lacks them. That takes some requests, so a caller
@@ -98,14 +117,6 @@ impl Admin {
             group.waiting_since = self.waiting_since(&group.name, &progress).await?.values().map(|at| at.0).min();
         }
         Ok(())
-    }
-}
-
-/// Turns the rejection of a broker that does not know a request into `None`.
-fn none_if_unsupported<T>(response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match response {
-        Err(ClientError::Call(error)) if error.code() == Some(response::REQUEST_CODE_NOT_SUPPORTED) => Ok(None),
-        response => response.map(Some),
     }
 }
 

@@ -195,8 +195,9 @@ impl RoundBroker {
                 pending.push(PendingWork { kind: WorkKind::Handling, description });
             }
         }
-        if let Some(dead) = Box::pin(self.admin.dead_letters(&self.master)).await?.iter().find(|dead| dead.count > 0) {
-            bail!("group {} has a dead letter", dead.group);
+        let groups = Box::pin(self.admin.group_summaries(std::slice::from_ref(&self.master))).await?;
+        if let Some(group) = groups.iter().find(|group| group.dead_letters > 0) {
+            bail!("group {} has a dead letter", group.name);
         }
         Ok(pending)
     }

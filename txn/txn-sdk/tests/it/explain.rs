@@ -210,17 +210,24 @@ async fn each_transaction_with_a_reused_id_is_explained_with_its_own_verdict() {
 async fn different_dead_letters_with_one_id_are_all_resent() {
     let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
     let namesrv = cluster.name_servers();
-    mq_testkit::cluster::create_topics(&namesrv, &["%RETRY%red-packet"], 1).await.unwrap();
-    let letters = ["a", "b", "a"].map(|body| {
-        let letter = Message::new("%DLQ%red-packet", body).property("RETRY_TOPIC", "ORDER_PAID");
-        mq_client::ReceivedMessage::undelivered(letter.property("UNIQ_KEY", "reused"))
-    });
+    mq_testkit::cluster::create_topics(&namesrv, &["ORDER_PAID", "%DLQ%red-packet"], 1).await.unwrap();
     let admin = Admin::new(ClientOptions::new(&namesrv)).unwrap();
     admin
         .put_group(&SubscriptionGroupConfig { group_name: "red-packet".into(), ..SubscriptionGroupConfig::default() })
         .await
         .unwrap();
-    let resent = admin.resend_dead_letters("red-packet", letters.into()).await.unwrap();
-    assert_eq!(resent.iter().map(|resent| &resent.dead_letter.body).collect::<Vec<_>>(), ["a", "b"]);
+    eventually("the route", async || admin.route("%DLQ%red-packet").await.is_ok()).await;
+    let producer = mq_client::Producer::builder(&namesrv).send_timeout(TIMEOUT).build().await.unwrap();
+    for body in ["a", "b", "a"] {
+        let letter = Message::new("%DLQ%red-packet", body).property("RETRY_TOPIC", "ORDER_PAID");
+        producer.send(letter.property("UNIQ_KEY", "reused")).await.unwrap();
+    }
+    assert_eq!(admin.resend("red-packet", "reused").await.unwrap(), 3);
+    eventually("a copy of each message", async || {
+        let copies = admin.messages_by_key("%RETRY%red-packet", "reused", true).await.unwrap();
+        copies.len() == 2 && copies[0].body == "a" && copies[1].body == "b"
+    })
+    .await;
+    producer.close().await;
     cluster.stop().await.unwrap();
 }

@@ -186,7 +186,7 @@ async fn resent_dead_letter_is_handled_while_the_group_runs() -> Result<()> {
     bank.wait_for_ledger(&[10, 100]).await;
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     let dead = eventually("a dead letter", async || admin.newest_dead_letters("ledger", 1).await.ok()?.pop()).await;
-    Box::pin(admin.resend_dead_letters("ledger", vec![dead])).await?;
+    Box::pin(admin.resend_one("ledger", &dead.offset_message_id)).await?;
     bank.wait_for_ledger(&[10, 100, -50]).await;
 
     stop.cancel();

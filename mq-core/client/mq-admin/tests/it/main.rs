@@ -4,8 +4,8 @@
 
 mod catalog;
 mod comparisons;
+mod dead_letters;
 mod placements;
 mod replica_groups;
-mod resend;
 mod resets;
 mod throttle;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mq_admin::explain::Explanation;
-use mq_admin::{Admin, DeadLetterSummary, QueueProgress};
+use mq_admin::{Admin, GroupConsumers, QueueProgress};
 use mq_grpc_api::v2::{self, ClientType, Code, MessageType, TransactionResolution};
 use mq_protocol::ids::QueueOffset;
 use mq_test_support::{equal, eventually, matching};
@@ -137,9 +137,26 @@ async fn resent_dead_letter_reaches_its_group() {
         let again = consumer.receive().await;
         assert_eq!(summary(&again), format!("{ID}#1"));
         assert_eq!(again[0].message.topic, resource(TOPIC));
-        let dead_letter = DeadLetterSummary::from(&resent[0].dead_letter);
-        eventually("the copy is found", async || admin.was_resent(GROUP, &dead_letter).await.unwrap()).await;
+        assert_eq!((resent, admin.open_dead_letters(GROUP).await.unwrap()), (1, 0));
     }
+}
+
+#[tokio::test]
+async fn handled_message_is_redelivered_to_a_simple_consumer() {
+    let cluster = Cluster::start().await;
+    let mut consumer = cluster.set_up_consumer(|_| {}).await;
+    let _stream = consumer.client.start(consumer_settings(ClientType::SimpleConsumer, GROUP, TOPIC)).await;
+    consumer.assert_nothing_to_receive().await;
+    send_order(&cluster, MessageType::Normal).await;
+    let handled = consumer.receive().await.remove(0);
+    assert_eq!(consumer.ack(&handled.handle).await, Code::Ok);
+
+    let admin = cluster.admin();
+    let stored = async || admin.messages_by_key(TOPIC, KEY, false).await.ok()?.pop();
+    let stored = eventually("the message is found", stored).await;
+    assert!(GroupConsumers::fetch(&admin, GROUP).await.unwrap().only_pop(&stored));
+    admin.redeliver(GROUP, &stored).await.unwrap();
+    assert_eq!(summary(&consumer.receive().await), format!("{ID}#1"));
 }
 
 #[tokio::test]
@@ -164,7 +181,7 @@ async fn failing_message_blocks_a_receive_that_asks_for_order_until_it_is_skippe
     let admin = cluster.admin();
     let queue = admin.progress(GROUP, Some(TOPIC)).await.unwrap().queues.remove(0).queue;
     let skip = admin.plan_skip(GROUP, queue, QueueOffset(stuck.system.queue_offset().cast_unsigned())).await.unwrap();
-    admin.reset_queue(GROUP, &skip.queue, skip.to).await.unwrap();
+    admin.skip_message(GROUP, &skip.queue, skip.from.unwrap()).await.unwrap();
     assert_eq!(summary(&consumer.receive().await), "next#1");
 }
 
@@ -231,7 +248,7 @@ async fn returned_orderly_message_is_listed_as_stuck_until_it_is_skipped() {
     }
     let stuck = admin.stuck_pops(GROUP).await.unwrap().remove(0);
     let skip = admin.plan_skip(GROUP, stuck.queue, stuck.offset).await.unwrap();
-    admin.reset_queue(GROUP, &skip.queue, skip.to).await.unwrap();
+    admin.skip_message(GROUP, &skip.queue, skip.from.unwrap()).await.unwrap();
     assert_eq!(summary(&consumer.receive().await), "good#1");
     assert!(admin.stuck_pops(GROUP).await.unwrap().is_empty());
 }
