@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use clap::Args;
-use mq_admin::ResendError;
 use mq_broker::BrokerConfig;
 use mq_client::{CallError, ClientError, Credentials, SecurityOptions, SendError};
 use mq_net::{Connector, NodeTls, TlsConnector};
@@ -95,7 +94,6 @@ fn is_unsigned(error: &(dyn std::error::Error + 'static)) -> bool {
     error.downcast_ref::<ClientError>().is_some_and(ClientError::is_unsigned)
         || error.downcast_ref::<CallError>().is_some_and(CallError::is_unsigned)
         || error.downcast_ref::<SendError>().is_some_and(SendError::is_unsigned)
-        || matches!(error.downcast_ref::<ResendError>(), Some(ResendError::Client(error)) if error.is_unsigned())
 }
 
 /// A server for which this OS user has saved credentials.

@@ -3,6 +3,7 @@
 mod error;
 mod layout;
 mod lines;
+mod progress;
 mod table;
 pub(crate) mod timeline;
 pub(crate) mod timestamp;
@@ -12,6 +13,7 @@ pub(crate) use mq_process::printable;
 
 pub use error::format_error;
 pub(crate) use lines::{note, print_line, reserve_stdout, use_log_format};
+pub(crate) use progress::ProgressBar;
 pub(crate) use table::OutputTable;
 
 /// The width when the output goes to a pipe or a file.

@@ -164,8 +164,9 @@ fn fill(console: &ConsoleClient, namesrv: &str) -> Vec<String> {
         "overview?threshold=0 brokers/broker-a topics topics?kind=retry topics/-a%7Cb groups groups?sort=name&system=true groups/-g \
          groups/-g/reset?topic=-a%7Cb&to={since} messages?topic=-a%7Cb messages?topic=-a%7Cb&since={since}&until={until} \
          messages?topic=-a%7Cb&broker=broker-a&queue=0&offset=0 messages?topic=-a%7Cb&key=it%27s%3B%24x \
-         messages?topic=-a%7Cb&id={id} messages/{offset_id} dead-letters dead-letters/-g traces?key=it%27s%3B%24x \
-         explain?key=it%27s%3B%24x transactions?group=shop&topic=-a%7Cb&from=0 transactions?state=parked transactions/broker-a/0 \
+         messages?topic=-a%7Cb&id={id} messages/{offset_id} dead-letters dead-letters/-g dead-letters/-g/errors?error=-e%20%23 \
+         traces?key=it%27s%3B%24x explain?key=it%27s%3B%24x transactions?group=shop&topic=-a%7Cb&from=0 \
+         transactions?state=parked transactions/broker-a/0 \
          topics/-a%7Cb/search?tags=a%7C%7Cb&property=-p%3D1&body=it%27s&since={since} audit timers producers producers?search=shop"
     );
     paths.split_whitespace().map(|path| format!("/api/{path}")).collect()
@@ -202,7 +203,7 @@ fn commands_shown_by_the_console_work_in_a_shell() {
         ("topics", json!({"name": "-a|b", "queues": 2, "kind": "fifo", "perm": "rw"})),
         ("groups", json!({"name": "-g", "retries": 2})),
         ("groups/-g/reset", json!({"topic": "-a|b", "to": "end", "confirm": "-g"})),
-        ("dead-letters/-g/resend", json!({"keys": ["-k"]})),
+        ("dead-letters/-g/resend", json!({"key": "-k", "error": "-it's #", "confirm": "-g"})),
         ("transactions/broker-a/0/resolve", json!({"verdict": "rollback", "confirm": id})),
         ("transactions/resume", json!({"broker": "broker-a", "group": "-s", "confirm": "-s"})),
         ("groups/-g/delete", json!({"confirm": "-g"})),

@@ -241,14 +241,14 @@ fn resent_dead_letter_reaches_only_its_group() {
     succeeds.store(true, Ordering::Relaxed);
     let words: Vec<&str> = command.chain(["--namesrv", &namesrv]).collect();
     let (success, output, error) = run_mq(&words);
-    assert!(success && output.contains("PAID") && output.contains("order-9"), "{output}{error}");
+    assert!(success && output.contains("1 dead letter") && error.contains("PAID"), "{output}{error}");
     eventually_blocking("the dead letter is closed", || !blocks_drain());
     eventually_blocking("the message is delivered again", || tried.load(Ordering::Relaxed) >= 2);
     assert_eq!(others.load(Ordering::Relaxed), 1, "another group does not see it again");
     let explanation = wait_until_complete(&mq, "order-9");
     assert!(explanation.to_string().contains("packets gets it again: an operator has sent it"), "{explanation}");
     let unknown = run_mq(&["admin", "--namesrv", &namesrv, "message", "resend", "packets", "--key", "order-10"]);
-    assert!(!unknown.0 && unknown.2.contains("no dead letter with the key order-10"), "{unknown:?}");
+    assert!(!unknown.0 && unknown.2.contains("no open dead letter"), "{unknown:?}");
     running.into_iter().for_each(|consumer| runtime.block_on(consumer.shut_down()));
     assert!(mq.stop().success());
 }

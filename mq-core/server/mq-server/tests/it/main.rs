@@ -12,6 +12,7 @@ mod certificates;
 mod configuration;
 mod console;
 mod control_characters;
+mod dead_letters;
 mod descriptors;
 mod doctor;
 mod explain;

@@ -12,6 +12,7 @@ use mq_protocol::lite::BIND_TOPIC;
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
+use super::dead_letters::{self, DeadLetterFlags};
 use super::{health, lite, parse_key_value, read_json, status, throttle};
 use crate::options::confirmation::ConfirmationFlag;
 use crate::options::time::{TimeSpec, parse_future_time};
@@ -44,13 +45,14 @@ pub(super) enum GroupSubcommand {
         #[arg(long = "attribute", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         attributes: Vec<(String, String)>,
     },
-    /// Deletes a group with its committed offsets and its retries. Its dead letters stay.
+    /// Deletes a group with its committed offsets and its retries, and dismisses its dead letters.
     Delete {
         group: String,
         #[command(flatten)]
         confirmation: ConfirmationFlag,
     },
-    /// Deletes a group's offsets in a topic that it no longer reads, so that it has no lag there.
+    /// Deletes a group's offsets in a topic that it no longer reads, so that it has no lag there. It dismisses the group's
+    /// dead letters from that topic.
     Unsubscribe {
         group: String,
         topic: String,
@@ -89,9 +91,12 @@ pub(super) enum GroupSubcommand {
         #[arg(long)]
         all: bool,
     },
-    /// Lists groups with dead letters: how many are on disk, and the times of the newest and the oldest. A dead letter that was
-    /// resent counts until its file is removed.
-    Dead,
+    /// Lists the groups with open dead letters, or those of one group by error.
+    Dead {
+        group: Option<String>,
+        #[command(flatten)]
+        flags: DeadLetterFlags,
+    },
     /// Lists the group's connected consumers and their subscriptions.
     Clients { group: String },
     /// Shows what the connected consumers report about themselves: queues, rates, times, failures.
@@ -174,6 +179,7 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
             Ok(OutputTable::done(format!("group {group} is set on every broker")))
         }
         GroupSubcommand::Delete { group, confirmation } => {
+            dead_letters::preview_dismissal(admin, group, None).await;
             confirmation
                 .wait_for(&format!("group {group}, its committed offsets and its retries will be deleted"), group)?;
             let existed = admin.groups().await?.contains_key(group);
@@ -202,7 +208,10 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
         }
         GroupSubcommand::Progress { group, topic } => progress(admin, group, topic.as_deref()).await,
         GroupSubcommand::Lag { all } => health::groups(admin, *all).await,
-        GroupSubcommand::Dead => health::dead_letters(admin).await,
+        GroupSubcommand::Dead { group: None, flags } => Box::pin(dead_letters::groups(admin, flags)).await,
+        GroupSubcommand::Dead { group: Some(group), flags } => {
+            Box::pin(dead_letters::errors(admin, group, flags)).await
+        }
         GroupSubcommand::Clients { group } => clients(admin, group).await,
         GroupSubcommand::Status { group, client } => status::table(admin, group, client.as_deref()).await,
         GroupSubcommand::Stuck { group } => status::stuck_keys(admin, group).await,
@@ -232,6 +241,7 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
 }
 
 async fn unsubscribe(admin: &Admin, group: &str, topic: &str, confirmation: &ConfirmationFlag) -> Result<OutputTable> {
+    dead_letters::preview_dismissal(admin, group, Some(topic)).await;
     confirmation.wait_for(&format!("group {group} will lose its offsets and unread messages in {topic}"), group)?;
     let existed = admin.progress(group, None).await?.queues.iter().any(|row| row.queue.topic == topic);
     admin.unsubscribe_group(group, topic).await?;

@@ -1,16 +1,16 @@
-//! Stats that reveal problems: `mq admin broker health`, `mq admin group lag` and `mq admin group dead`.
+//! Stats that reveal problems: `mq admin broker health` and `mq admin group lag`.
 
-use std::collections::BTreeMap;
+use std::slice;
 
 use anyhow::{Result, bail};
-use mq_admin::{Admin, DeadLetterStats, RuntimeStats};
+use mq_admin::{Admin, RuntimeStats};
 use mq_protocol::body::{BrokerConsumeStats, ConsumeStats};
 use mq_protocol::drain::RemainderKind;
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
 use super::readiness;
-use crate::output::{OutputTable, timestamp};
+use crate::output::OutputTable;
 
 /// Returns the stats of the masters. The command fails if a master, slave or replica is not ready. An address as `broker`
 /// checks only that process, also if the name servers do not know it.
@@ -60,7 +60,8 @@ async fn master_stats(admin: &Admin, broker: Option<&str>, all: bool) -> Result<
         let (lag, in_flight) = consumed
             .iter()
             .fold((0, 0), |(lag, in_flight), (_, stats)| (lag + stats.lag(), in_flight + stats.in_flight()));
-        let dead: u64 = admin.dead_letters(&master).await?.iter().map(|dead_letters| dead_letters.count).sum();
+        let summaries = Box::pin(admin.group_summaries(slice::from_ref(&master))).await?;
+        let dead: u64 = summaries.iter().map(|group| group.open_dead_letters).sum();
         let number = |name| Value::from(stats.number(name));
         let report = admin.drain_report(&master.name).await.ok();
         let remaining = |kind| Value::from(report.as_ref().map(|report| report.count(kind)));
@@ -116,36 +117,4 @@ pub(super) async fn groups(admin: &Admin, all: bool) -> Result<OutputTable> {
     }
     let summary = if total == 0 { "no group is behind".to_owned() } else { format!("lag {total}") };
     Ok(table.remark(missing_masters_warning(admin).await?.unwrap_or(summary)))
-}
-
-/// A row for each group with dead letters; the group with the newest comes first.
-pub(super) async fn dead_letters(admin: &Admin) -> Result<OutputTable> {
-    let mut groups: BTreeMap<String, DeadLetterStats> = BTreeMap::new();
-    for master in admin.masters().await? {
-        for dead_letters in admin.dead_letters(&master).await? {
-            match groups.get_mut(&dead_letters.group) {
-                Some(sum) => {
-                    sum.count += dead_letters.count;
-                    sum.oldest = sum.oldest.into_iter().chain(dead_letters.oldest).min();
-                    sum.newest = sum.newest.max(dead_letters.newest);
-                }
-                None => _ = groups.insert(dead_letters.group.clone(), dead_letters),
-            }
-        }
-    }
-    let mut groups: Vec<DeadLetterStats> = groups.into_values().collect();
-    groups.sort_by_key(|dead_letters| std::cmp::Reverse(dead_letters.newest));
-    let mut table = OutputTable::new(&["group", "dead letters", "newest", "oldest"]).times(&["newest", "oldest"]);
-    let remark = match groups.first() {
-        None => "no group has dead letters".to_owned(),
-        Some(DeadLetterStats { group, .. }) => format!(
-            "`mq admin message read %DLQ%{group}` shows those of {group}, and `mq admin message resend {group} --key KEY` resends one \
-             to the group. Dead letters that were resent count until their files are removed"
-        ),
-    };
-    for DeadLetterStats { group, count, oldest, newest } in groups {
-        let time = |at: Option<_>| at.map_or(Value::Null, timestamp::format);
-        table.row([group.into(), count.into(), time(newest), time(oldest)]);
-    }
-    Ok(table.remark(missing_masters_warning(admin).await?.unwrap_or(remark)))
 }

@@ -1,12 +1,17 @@
 //! `mq admin message`: sends, reads, finds and traces messages.
 
-use anyhow::{Result, ensure};
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use mq_admin::Admin;
 use mq_client::{ReceivedMessage, TRACE_TOPIC, TraceRecord, Verdict, property};
 use serde_json::{Map, Value};
 
-use super::dead_letters;
+use super::dead_letters::{self, ListOptions, ResendOptions, SelectionOptions};
 use super::reader::{self, ReadMessagesOptions};
 use super::repeat::{self, RepeatMessagesOptions};
 use super::sender::{self, SendOptions};
@@ -20,6 +25,9 @@ pub(super) enum MessageSubcommand {
         /// Take the id as a unique key in this topic.
         #[arg(long)]
         topic: Option<String>,
+        /// Also write the body to this file, byte for byte.
+        #[arg(long, value_name = "FILE")]
+        save_body: Option<PathBuf>,
     },
     /// Sends one or several messages, and shows their queues, offsets and times.
     Send(SendOptions),
@@ -27,13 +35,20 @@ pub(super) enum MessageSubcommand {
     Read(ReadMessagesOptions),
     /// Finds messages of a topic by a key: the newest 32 on each broker.
     Query { topic: String, key: String },
-    /// Resends dead letters to their group, and to no other group.
-    Resend {
+    /// Lists a group's open dead letters with their errors.
+    Dead(ListOptions),
+    /// Resends open dead letters to their group, and to no other group. It shows them by error first, and asks.
+    ///
+    /// It does not ask with --id. With --key it asks only at a terminal, and only for several dead letters.
+    Resend(ResendOptions),
+    /// Gives up open dead letters. It shows them by error first, and asks.
+    Dismiss(SelectionOptions),
+    /// Delivers a stored message again, to one group alone. An inbox that has the message skips it.
+    Redeliver {
         /// The consumer group.
         group: String,
-        /// One of the messages' KEYS, or a unique key.
-        #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
-        key: String,
+        /// The message's offset id.
+        id: String,
     },
     /// Repeats messages that a group's inbox has already recorded. Without --apply it only shows them.
     Repeat(RepeatMessagesOptions),
@@ -52,19 +67,20 @@ impl MessageSubcommand {
     pub(super) fn is_mutating(&self) -> bool {
         match self {
             Self::Repeat(options) => options.apply,
-            _ => matches!(self, Self::Send(_) | Self::Resend { .. }),
+            _ => matches!(self, Self::Send(_) | Self::Resend(_) | Self::Dismiss(_) | Self::Redeliver { .. }),
         }
     }
 }
 
 pub(super) async fn message(admin: &Admin, command: &MessageSubcommand) -> Result<OutputTable> {
     match command {
-        MessageSubcommand::Get { id, topic: None } => Ok(details(&admin.message_by_offset_id(id).await?)),
-        MessageSubcommand::Get { id, topic: Some(topic) } => {
-            let mut found = admin.messages_by_key(topic, id, true).await?;
-            ensure!(!found.is_empty(), "no message of {topic} has the unique key {id}");
-            // A failed delivery is stored again under the same key, so the first message is the one that was sent.
-            Ok(details(&found.swap_remove(0)))
+        MessageSubcommand::Get { id, topic, save_body } => {
+            let message = find(admin, id, topic.as_deref()).await?;
+            if let Some(path) = save_body {
+                write_private(path, &message.body)
+                    .with_context(|| format!("cannot write the body to {}", path.display()))?;
+            }
+            Ok(details(&message))
         }
         MessageSubcommand::Send(options) => sender::send(admin, options).await,
         MessageSubcommand::Read(options) => {
@@ -79,7 +95,14 @@ pub(super) async fn message(admin: &Admin, command: &MessageSubcommand) -> Resul
             ensure!(!found.is_empty(), "no message of {topic} has the key {key}");
             Ok(list(&found))
         }
-        MessageSubcommand::Resend { group, key } => dead_letters::resend(admin, group, key).await,
+        MessageSubcommand::Dead(options) => Box::pin(dead_letters::letters(admin, options)).await,
+        MessageSubcommand::Resend(options) => Box::pin(dead_letters::resend(admin, options)).await,
+        MessageSubcommand::Dismiss(options) => Box::pin(dead_letters::dismiss(admin, options)).await,
+        MessageSubcommand::Redeliver { group, id } => {
+            let message = admin.message_by_offset_id(id).await?;
+            admin.redeliver(group, &message).await?;
+            Ok(OutputTable::done(format!("group {group} gets the message again")))
+        }
         MessageSubcommand::Repeat(options) => repeat::repeat(admin, options).await,
         MessageSubcommand::Trace { id, trace_topic } => {
             let found = admin.traces(trace_topic, id).await?;
@@ -87,6 +110,20 @@ pub(super) async fn message(admin: &Admin, command: &MessageSubcommand) -> Resul
             Ok(traces(&found))
         }
     }
+}
+
+/// Takes `id` as a unique key if there is a topic, and otherwise as an offset id.
+async fn find(admin: &Admin, id: &str, topic: Option<&str>) -> Result<ReceivedMessage> {
+    let Some(topic) = topic else { return Ok(admin.message_by_offset_id(id).await?) };
+    let mut found = admin.messages_by_key(topic, id, true).await?;
+    ensure!(!found.is_empty(), "no message of {topic} has the unique key {id}");
+    // A failed delivery is stored again under the same key, so the first message is the one that was sent.
+    Ok(found.swap_remove(0))
+}
+
+/// A body may have personal data, so only its owner can read a new file. The path may be a pipe, so it is not replaced.
+fn write_private(path: &Path, body: &[u8]) -> std::io::Result<()> {
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?.write_all(body)
 }
 
 /// The columns of a list of messages.

@@ -34,7 +34,7 @@ pub(super) enum OffsetSubcommand {
         #[arg(long)]
         apply: bool,
     },
-    /// Skips the one message at which a group is stuck. Without --apply it only shows the change.
+    /// Skips the one message at which a group is stuck, and makes it a dead letter. Without --apply it only shows the change.
     SkipOne {
         group: String,
         topic: String,
@@ -85,7 +85,7 @@ pub(super) async fn offset(admin: &Admin, command: &OffsetSubcommand) -> Result<
             if !apply {
                 return Ok(plan(vec![skip]).remark(DRY_RUN_REMARK));
             }
-            admin.reset_queue(group, &skip.queue, skip.to).await?;
+            admin.skip_message(group, &skip.queue, QueueOffset(*offset)).await?;
             Ok(plan(vec![skip]).remark(format!("group {group} skips the message")))
         }
         OffsetSubcommand::Clone { from, to, topic, apply } => clone(admin, from, to, topic.as_deref(), *apply).await,

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -56,11 +56,8 @@ impl SendOptions {
     fn read_body(&self) -> Result<Vec<u8>> {
         match (self.body.as_deref(), &self.body_file) {
             (Some(text), _) if text != "-" => Ok(text.as_bytes().to_vec()),
-            (_, Some(path)) if path.as_os_str() != "-" => {
-                let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-                read_limited(file).with_context(|| format!("cannot read the body from {}", path.display()))
-            }
-            _ => read_limited(std::io::stdin()).context("cannot read the body from standard input"),
+            (_, Some(path)) => read_body_file(path),
+            _ => read_body_file(Path::new("-")),
         }
     }
 
@@ -93,6 +90,15 @@ impl SendOptions {
         );
         Ok(Some(queues))
     }
+}
+
+/// Returns the bytes of a file. `-` is standard input.
+pub(super) fn read_body_file(path: &Path) -> Result<Vec<u8>> {
+    if path.as_os_str() == "-" {
+        return read_limited(std::io::stdin()).context("cannot read the body from standard input");
+    }
+    let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+    read_limited(file).with_context(|| format!("cannot read the body from {}", path.display()))
 }
 
 /// Stops at the size of a frame, which no message can exceed. The broker's own limit is usually lower.

@@ -4,7 +4,7 @@ use std::future::ready;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mq_admin::DeadLetterSummary;
+use mq_admin::DeadLetterState;
 use mq_client::{ConsumeAction, ConsumeFrom, Filter, Message, MessageHandler, PushConsumer, ReceivedMessage, property};
 use mq_test_support::{equal, eventually_blocking};
 
@@ -62,10 +62,9 @@ fn check_dead_letters(clients: &Clients) {
     for dead_letter in &clients.read(DEAD_LETTERS) {
         assert_eq!(dead_letter.original_topic(), Some(TOPIC));
         assert_eq!(dead_letter.property(property::HANDLER_ERROR), Some(ERROR));
-        let summary = DeadLetterSummary::from(dead_letter);
-        eventually_blocking(format!("whether {} was resent", body(dead_letter)), || {
-            let was_resent = retry("copies are searched", || clients.admin.was_resent(GROUP, &summary));
-            equal(was_resent, body(dead_letter) == "resent")
+        let expected = if body(dead_letter) == "resent" { DeadLetterState::Resent } else { DeadLetterState::Open };
+        eventually_blocking(format!("the state of {}", body(dead_letter)), || {
+            equal(retry("a state is read", || clients.admin.dead_letter_state(GROUP, dead_letter)), Some(expected))
         });
     }
 }
