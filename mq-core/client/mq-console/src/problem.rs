@@ -10,7 +10,6 @@ use axum::body::to_bytes;
 use axum::http::StatusCode;
 use axum::http::header::{ALLOW, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use mq_admin::ResendError;
 use mq_client::{CallError, ClientError, RouteError, SendError, SendFailure};
 use mq_http::Problem;
 use mq_protocol::codes::response;
@@ -158,17 +157,6 @@ impl From<SendError> for ApiError {
             _ => ProblemKind::Rejected,
         };
         Self::new(kind, error)
-    }
-}
-
-impl From<ResendError> for ApiError {
-    fn from(error: ResendError) -> Self {
-        match error {
-            ResendError::NoDeadLetter { .. } => Self::not_found(error),
-            ResendError::NoTopic(_) => Self::new(ProblemKind::Rejected, error),
-            ResendError::Client(error) => error.into(),
-            ResendError::Send(error) => error.into(),
-        }
     }
 }
 

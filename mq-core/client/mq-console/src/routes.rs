@@ -62,6 +62,7 @@ routes! {
 
     get "/api/dead-letters" => dead_letters::groups,
     get "/api/dead-letters/{group}" => dead_letters::list,
+    get "/api/dead-letters/{group}/errors" => dead_letters::errors,
     post "/api/dead-letters/{group}/resend" => dead_letters::resend,
     post "/api/dead-letters/{group}/dismiss" => dead_letters::dismiss,
 

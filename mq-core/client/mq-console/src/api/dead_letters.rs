@@ -1,32 +1,33 @@
-//! The pages of dead letters: the groups that have some, the dead letters of one, and resending and dismissing them.
-//!
-//! A dead letter stays on disk whatever an operator does. So each queue has a mark below which they are closed, and the
-//! overview counts only those from the mark on. A resend moves the mark up to the first letter that still waits.
+//! The pages of dead letters: the groups that have some, those of one group one by one and by error, and resending and
+//! dismissing them. The brokers keep the states and do the work.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::extract::{Extension, Path, Query};
-use mq_admin::{Admin, DeadLetterIdentity, DeadLetterQueue, DeadLetterSummary};
-use mq_client::{QueueOffset, ReceivedMessage, property};
-use mq_protocol::body::{GroupSummary, MessageQueue, name_matches};
-use mq_protocol::topic;
+use mq_admin::{DeadLetterAction, DeadLetterOutcome, DeadLetterScan};
+use mq_client::UnixMillis;
+use mq_protocol::body::{GroupSummary, name_matches};
+use mq_protocol::dead_letter::{DeadLetterErrorGroup, DeadLetterFilter, DeadLetterState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::message_list::{self, QueueRange, TimeRange};
 use super::messages::Message;
-use super::{ConfirmationBody, GroupPath, SearchQuery};
+use super::{GroupPath, SearchQuery};
+use crate::command_lines::CommandLine;
 use crate::console::Console;
 use crate::json_body::JsonBody;
 use crate::problem::{ApiError, ApiResult, confirmed};
-use crate::tables::{ActionResponse, MAX_ROWS, Page, PageQuery};
+use crate::tables::{MAX_ROWS, Page, PageQuery, Table, non_empty, unknown_page};
+
+/// A change responds after this time, so that its page can show the progress.
+const CHANGE_SLICE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct DeadLetterGroup {
     group: String,
-    /// The dead letters that are not closed. A resent dead letter counts until all dead letters before it are resent or dismissed.
+    /// The dead letters that are neither resent nor dismissed.
     waiting: u64,
     /// The dead letters on disk.
     total: u64,
@@ -47,8 +48,60 @@ pub(crate) async fn groups(
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
-pub(crate) struct DeadLetterFilter {
-    /// With true, closed dead letters are listed too.
+pub(crate) struct DeadLetterConditions {
+    /// An error, whose numbers and ids are ignored. An empty text selects those without an error.
+    error: Option<String>,
+    /// One of a message's KEYS, or its unique key.
+    #[serde(default, deserialize_with = "non_empty")]
+    key: Option<String>,
+    /// The topic from which the group has consumed the message.
+    #[serde(default, deserialize_with = "non_empty")]
+    topic: Option<String>,
+    since: Option<i64>,
+    until: Option<i64>,
+}
+
+impl DeadLetterConditions {
+    /// Begins a scan of the dead letters in these states. `from` is a value of [`position`].
+    async fn scan<'c>(
+        &self,
+        console: &'c Console,
+        group: &str,
+        states: &[DeadLetterState],
+        from: Option<&str>,
+    ) -> Result<DeadLetterScan<'c>, ApiError> {
+        let filter = DeadLetterFilter {
+            states: states.to_vec(),
+            error: self.error.clone(),
+            key: self.key.clone(),
+            topic: self.topic.clone(),
+            from: self.since.map(UnixMillis),
+            to: self.until.map(UnixMillis),
+            ids: None,
+        };
+        let mut scan = console.admin.dead_letters(group, filter).await?;
+        if let Some(from) = from {
+            let json = hex::decode(from).map_err(|_| unknown_page())?;
+            scan.continue_at(serde_json::from_slice(&json).map_err(|_| unknown_page())?)?;
+        }
+        Ok(scan)
+    }
+
+    fn line<'c>(&self, console: &'c Console, words: &str, group: &str) -> CommandLine<'c> {
+        let line = console.lines.admin(words).argument(group).optional("error", self.error.as_ref());
+        let line = line.optional("key", self.key.as_ref()).optional("topic", self.topic.as_ref());
+        line.optional("from", self.since).optional("until", self.until)
+    }
+}
+
+/// Returns where a scan continues, as a text that needs no escapes. A finished scan has none.
+fn position(scan: &DeadLetterScan<'_>) -> Option<String> {
+    (!scan.is_done()).then(|| hex::encode(mq_protocol::body::to_json(&scan.position())))
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct DeadLetterStates {
+    /// With true, resent and dismissed dead letters are listed too.
     all: Option<bool>,
 }
 
@@ -62,160 +115,159 @@ pub(crate) struct DeadLetter {
     state: DeadLetterState,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-enum DeadLetterState {
-    Waiting,
-    Resent,
-    /// An operator has resent or dismissed it, and all dead letters before it.
-    Closed,
-}
-
 pub(crate) async fn list(
     Extension(console): Extension<Console>,
     Path(GroupPath { group }): Path<GroupPath>,
-    Query(DeadLetterFilter { all }): Query<DeadLetterFilter>,
+    Query(conditions): Query<DeadLetterConditions>,
+    Query(DeadLetterStates { all }): Query<DeadLetterStates>,
     Query(paging): Query<PageQuery>,
 ) -> ApiResult<Page<DeadLetter>> {
-    let admin = &console.admin;
-    let queues = admin.dead_letter_queues(&group).await?;
-    let range = |of: &DeadLetterQueue| QueueRange {
-        queue: of.queue.clone(),
-        offsets: if all == Some(true) { of.first.0..of.end.0 } else { of.open.0..of.end.0 },
+    let (states, words) = match all {
+        Some(true) => (DeadLetterState::ALL.to_vec(), "message dead --all"),
+        _ => (vec![DeadLetterState::Open], "message dead"),
     };
-    let ranges: Vec<QueueRange> = queues.iter().map(range).collect();
-    let total = ranges.iter().map(|range| range.offsets.end - range.offsets.start).sum();
-    let (dead_letters, next) = message_list::oldest(admin, ranges, TimeRange::default(), &paging, row).await?;
-    let line =
-        console.lines.admin("message read").argument(&topic::dead_letter_topic(&group)).option("count", paging.limit());
-    let command = line.optional("from", dead_letters.first().map(|(first, ..)| first.message.stored_at)).end();
+    let mut scan = conditions.scan(&console, &group, &states, paging.from.as_deref()).await?;
     let mut rows = Vec::new();
-    for (row, (queue, offset), dead_letter) in dead_letters {
-        let state = if queues.iter().any(|of| of.queue == queue && offset < of.open) {
-            DeadLetterState::Closed
-        } else if admin.was_resent(&group, &dead_letter).await? {
-            DeadLetterState::Resent
-        } else {
-            DeadLetterState::Waiting
-        };
-        rows.push(DeadLetter { state, ..row });
+    for listed in scan.next_rows(paging.limit()).await? {
+        let Some(message) = console.admin.read_dead_letter(&listed).await? else { continue };
+        let row = listed.row;
+        rows.push(DeadLetter {
+            message: Message::from(&message),
+            original_topic: row.topic,
+            error: row.error,
+            state: row.state,
+        });
     }
-    Ok(Json(Page { rows, next, total: Some(total), command }))
-}
-
-/// Returns a dead letter's row, and what finds its state. That has no part of the frame, which would keep the body in
-/// memory.
-fn row(dead_letter: ReceivedMessage) -> (DeadLetter, (MessageQueue, QueueOffset), DeadLetterSummary) {
-    let row = DeadLetter {
-        message: Message::from(&dead_letter),
-        original_topic: dead_letter.original_topic().map(str::to_owned),
-        error: dead_letter.property(property::HANDLER_ERROR).map(str::to_owned),
-        state: DeadLetterState::Waiting,
-    };
-    (row, (MessageQueue::clone(&dead_letter.queue), dead_letter.queue_offset), DeadLetterSummary::from(&dead_letter))
-}
-
-/// Names the dead letters by `keys`, or has `all` and `confirm`.
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ResendRequest {
-    /// At most 200 unique keys or business keys.
-    keys: Option<Vec<String>>,
-    all: Option<bool>,
-    /// The group's name.
-    confirm: Option<String>,
-}
-
-#[derive(Debug, Default, Serialize, JsonSchema)]
-pub(crate) struct ResendResponse {
-    resent: usize,
-    failed: Vec<ResendFailure>,
-    /// True if `all` has left dead letters for another request.
-    more: bool,
-    /// The command that resends the first of them.
-    command: Option<String>,
+    let command = conditions.line(&console, words, &group).option("count", paging.limit()).end();
+    Ok(Json(Page { rows, next: position(&scan), total: None, command }))
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct ResendFailure {
-    key: String,
-    reason: String,
+pub(crate) struct DeadLetterPreview {
+    /// The open dead letters that meet the conditions.
+    count: u64,
+    /// A change that has this as `from` leaves out dead letters that came after the preview.
+    start: Option<String>,
+    /// The 200 most frequent errors.
+    errors: Table<DeadLetterError>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct DeadLetterError {
+    /// The error with `#` for its numbers and ids. It is empty for dead letters without an error.
+    pattern: String,
+    count: u64,
+    oldest: i64,
+    newest: i64,
+    topics: Vec<String>,
+}
+
+/// Groups the open dead letters by error.
+pub(crate) async fn errors(
+    Extension(console): Extension<Console>,
+    Path(GroupPath { group }): Path<GroupPath>,
+    Query(conditions): Query<DeadLetterConditions>,
+) -> ApiResult<DeadLetterPreview> {
+    let mut scan = conditions.scan(&console, &group, &[DeadLetterState::Open], None).await?;
+    let errors = scan.summarize().await?;
+    let count = errors.iter().map(|error| error.count).sum();
+    let row = |of: DeadLetterErrorGroup| DeadLetterError {
+        pattern: of.pattern,
+        count: of.count,
+        oldest: of.oldest.0,
+        newest: of.newest.0,
+        topics: of.topics,
+    };
+    let rows = errors.into_iter().take(MAX_ROWS as usize).map(row).collect();
+    let command = conditions.line(&console, "group dead", &group).end();
+    Ok(Json(DeadLetterPreview { count, start: position(&scan), errors: Table { rows, command } }))
+}
+
+// The conditions are repeated here, because serde cannot reject a misspelled field beside flattened ones.
+/// Selects the open dead letters that meet all conditions, as a preview does.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeadLetterChangeRequest {
+    error: Option<String>,
+    key: Option<String>,
+    topic: Option<String>,
+    since: Option<i64>,
+    until: Option<i64>,
+    /// At most 200 offset ids.
+    ids: Option<Vec<String>>,
+    /// With true, a resend also takes those of `ids` that were dismissed.
+    dismissed: Option<bool>,
+    /// `start` of the preview, or `next` of the response before.
+    from: Option<String>,
+    /// The group's name. A resend of `ids` needs none.
+    confirm: Option<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct DeadLetterChangeResponse {
+    /// The dead letters that this request has resent or dismissed.
+    changed: u64,
+    /// The selected dead letters that keep their state.
+    failed: u64,
+    /// Why the first of those keeps it.
+    failure: Option<String>,
+    /// The value of `from` for the next request. The last response has none.
+    next: Option<String>,
+    /// The command that does the same.
+    command: String,
 }
 
 pub(crate) async fn resend(
     Extension(console): Extension<Console>,
     Path(GroupPath { group }): Path<GroupPath>,
-    JsonBody(ResendRequest { keys, all, confirm }): JsonBody<ResendRequest>,
-) -> ApiResult<ResendResponse> {
-    // A message that fails again becomes a new dead letter behind these ends, and stays open.
-    let queues = console.admin.dead_letter_queues(&group).await?;
-    match (keys, all) {
-        (Some(keys), None | Some(false)) if (1..=MAX_ROWS as usize).contains(&keys.len()) => {
-            resend_keys(&console, &group, &queues, keys).await.map(Json)
-        }
-        (None, Some(true)) => {
-            confirmed(&confirm.unwrap_or_default(), &group)?;
-            resend_open(&console.admin, &group, &queues).await.map(Json)
-        }
-        _ => Err(ApiError::invalid(format!("give 1 to {MAX_ROWS} `keys`, or `all` with `confirm`"))),
-    }
+    JsonBody(request): JsonBody<DeadLetterChangeRequest>,
+) -> ApiResult<DeadLetterChangeResponse> {
+    change(&console, &group, DeadLetterAction::Resend, request).await.map(Json)
 }
 
-async fn resend_keys(
-    console: &Console,
-    group: &str,
-    queues: &[DeadLetterQueue],
-    keys: Vec<String>,
-) -> Result<ResendResponse, ApiError> {
-    let admin = &console.admin;
-    let command =
-        keys.first().map(|key| console.lines.admin("message resend").argument(group).option("key", key).end());
-    let mut failed = Vec::new();
-    let mut resent = BTreeSet::new();
-    for key in keys.into_iter().collect::<BTreeSet<_>>() {
-        match admin.resend(group, &key).await {
-            Ok(copies) => resent.extend(copies.iter().map(|copy| DeadLetterIdentity::from(&copy.dead_letter))),
-            Err(error) => failed.push(ResendFailure { key, reason: error.to_string() }),
-        }
-    }
-    admin.close_resent(group, queues, &resent).await?;
-    Ok(ResendResponse { resent: resent.len(), failed, more: false, command })
-}
-
-/// Resends and closes the next open dead letters of each queue. After a failure, the next request skips those that were
-/// resent.
-async fn resend_open(admin: &Admin, group: &str, queues: &[DeadLetterQueue]) -> Result<ResendResponse, ApiError> {
-    let mut outcome = ResendResponse::default();
-    for queue in queues {
-        let (dead_letters, after) = admin.dead_letter_batch(queue, queue.open).await?;
-        let mut waiting = Vec::new();
-        for dead_letter in dead_letters {
-            if !admin.was_resent(group, &DeadLetterSummary::from(&dead_letter)).await? {
-                waiting.push(dead_letter);
-            }
-        }
-        if after > queue.open {
-            outcome.resent += admin.resend_dead_letters(group, waiting).await?.len();
-            admin.close_dead_letters(&queue.queue, after).await?;
-        }
-        outcome.more |= after < queue.end;
-    }
-    Ok(outcome)
-}
-
-/// Closes all dead letters of a group without resending them.
 pub(crate) async fn dismiss(
     Extension(console): Extension<Console>,
     Path(GroupPath { group }): Path<GroupPath>,
-    JsonBody(ConfirmationBody { confirm }): JsonBody<ConfirmationBody>,
-) -> ApiResult<ActionResponse> {
-    confirmed(&confirm, &group)?;
-    let mut closed = 0;
-    for queue in console.admin.dead_letter_queues(&group).await? {
-        console.admin.close_dead_letters(&queue.queue, queue.end).await?;
-        closed += queue.end.0 - queue.open.0;
+    JsonBody(request): JsonBody<DeadLetterChangeRequest>,
+) -> ApiResult<DeadLetterChangeResponse> {
+    change(&console, &group, DeadLetterAction::Dismiss, request).await.map(Json)
+}
+
+async fn change(
+    console: &Console,
+    group: &str,
+    action: DeadLetterAction,
+    request: DeadLetterChangeRequest,
+) -> Result<DeadLetterChangeResponse, ApiError> {
+    let DeadLetterChangeRequest { error, key, topic, since, until, ids, dismissed, from, confirm } = request;
+    let conditions = DeadLetterConditions { error, key, topic, since, until };
+    if ids.as_ref().is_some_and(|ids| !(1..=MAX_ROWS as usize).contains(&ids.len())) {
+        return Err(ApiError::invalid(format!("give 1 to {MAX_ROWS} `ids`, or none")));
     }
-    let done =
-        format!("dead letters of {group} that were dismissed: {closed}. They stay on disk, and can still be resent");
-    Ok(Json(ActionResponse { done, command: None }))
+    let resends_ids = action == DeadLetterAction::Resend && ids.is_some();
+    if !resends_ids {
+        confirmed(&confirm.unwrap_or_default(), group)?;
+    }
+    let mut states = vec![DeadLetterState::Open];
+    let words = match (action, dismissed == Some(true)) {
+        (DeadLetterAction::Resend, false) => "message resend",
+        (DeadLetterAction::Dismiss, false) => "message dismiss",
+        (_, true) if resends_ids => {
+            states.push(DeadLetterState::Dismissed);
+            "message resend --dismissed"
+        }
+        (_, true) => return Err(ApiError::invalid("`dismissed` is only for a resend of `ids`")),
+    };
+    let mut scan = conditions.scan(console, group, &states, from.as_deref()).await?;
+    if let Some(ids) = &ids {
+        scan.restrict_to(ids).await?;
+    }
+    let mut outcome = DeadLetterOutcome::default();
+    let began = Instant::now();
+    while !scan.is_done() && began.elapsed() < CHANGE_SLICE {
+        scan.change_next(action, &mut outcome).await?;
+    }
+    let line = ids.iter().flatten().fold(conditions.line(console, words, group), |line, id| line.option("id", id));
+    let DeadLetterOutcome { changed, failed, failure } = outcome;
+    Ok(DeadLetterChangeResponse { changed, failed, failure, next: position(&scan), command: line.end() })
 }

@@ -146,7 +146,7 @@ pub(crate) async fn details(
     let progress = admin.progress(&group, None).await?;
     let since = admin.waiting_since(&group, &progress).await?;
     let members = members::gather(&console.fast_admin, &group, &progress).await?;
-    let dead_letters = admin.dead_letter_queues(&group).await?.iter().map(|queue| queue.end.0 - queue.open.0).sum();
+    let dead_letters = Box::pin(admin.open_dead_letters(&group)).await?;
     let row = |of: &QueueProgress| GroupQueueProgress {
         topic: of.queue.topic.clone(),
         broker: of.queue.broker_name.clone(),

@@ -77,7 +77,7 @@ pub(super) struct QueueRange {
 
 /// The times that a list shows.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TimeRange {
+struct TimeRange {
     since: Option<i64>,
     until: Option<i64>,
 }
@@ -145,7 +145,7 @@ async fn list_topic(
         return Ok(Page { rows, next: None, total: None, command });
     }
     let span = TimeRange { since: *since, until: *until };
-    let (rows, next) = oldest(&console.admin, ranges, span, paging, |message| Message::from(&message)).await?;
+    let (rows, next) = oldest(&console.admin, ranges, span, paging).await?;
     let command = line.optional("offset", *offset).time_bound("from", *since).time_bound("until", *until).end();
     Ok(Page { rows, next, total: None, command })
 }
@@ -165,15 +165,13 @@ async fn newest(admin: &Admin, ranges: Vec<QueueRange>, limit: u32) -> Result<Ve
     Ok(found.into_iter().map(|(_, message)| message).collect())
 }
 
-/// Returns a page of the messages of these queues, oldest first, and its `next`. `row` keeps what a page needs of a
-/// message, because a body may have megabytes.
-pub(super) async fn oldest<T>(
+/// Returns a page of the messages of these queues, oldest first, and its `next`.
+async fn oldest(
     admin: &Admin,
     ranges: Vec<QueueRange>,
     span: TimeRange,
     paging: &PageQuery,
-    row: fn(ReceivedMessage) -> T,
-) -> Result<(Vec<T>, Option<String>), ApiError> {
+) -> Result<(Vec<Message>, Option<String>), ApiError> {
     let after = paging.from.as_deref().map(|from| MessageCursor::parse(from).ok_or_else(unknown_page)).transpose()?;
     let since = span.since.max(after.as_ref().map(|after| after.stored_at));
     let limit = paging.limit() as usize;
@@ -193,7 +191,7 @@ pub(super) async fn oldest<T>(
             }
             if since.is_none_or(|since| cursor.stored_at >= since) && after.as_ref().is_none_or(|after| cursor > *after)
             {
-                found.push((cursor, row(message)));
+                found.push((cursor, Message::from(&message)));
             }
             if found.len() < enough { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };

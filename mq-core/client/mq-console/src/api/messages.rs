@@ -142,7 +142,8 @@ pub(crate) struct RedeliverMessageRequest {
     by: Option<String>,
 }
 
-/// Has a connected consumer of one group handle the message now, even if its inbox has the effect already.
+/// Has a connected consumer of one group handle the message now, even if its inbox has the effect already. Consumers
+/// that pop get it as a retry instead, which their inbox may skip.
 pub(crate) async fn resend(
     Extension(console): Extension<Console>,
     Path(MessagePath { offset_id }): Path<MessagePath>,
@@ -151,6 +152,12 @@ pub(crate) async fn resend(
     confirmed(&confirm, &group)?;
     let message = existing(&console, &offset_id).await?;
     let consumers = GroupConsumers::fetch(&console.admin, &group).await?;
+    if consumers.only_pop(&message) {
+        console.admin.redeliver(&group, &message).await?;
+        let command = console.lines.admin("message redeliver").argument(&group).argument(&offset_id).end();
+        let done = format!("group {group} gets the message again; an inbox that has it skips it");
+        return Ok(Json(ActionResponse { done, command: Some(command) }));
+    }
     match consumers.repeat(&message, &operator(by.as_deref())).await {
         InboxRepeatOutcome::Handled => {
             let line = console.lines.admin("message repeat --apply").argument(&group);

@@ -146,7 +146,7 @@ pub(crate) async fn skip(
     let command = line.option("broker", &broker).option("queue", queue).option("offset", offset).flag("apply").end();
     let queue = MessageQueue { topic, broker_name: broker, queue_id: queue };
     let skip = console.admin.plan_skip(&group, queue, QueueOffset(offset)).await?;
-    console.admin.reset_queue(&group, &skip.queue, skip.to).await?;
+    console.admin.skip_message(&group, &skip.queue, QueueOffset(offset)).await?;
     Ok(Json(ActionResponse {
         done: format!("group {group} skips the message at offset {offset} of {location}"),
         command: Some(command),

@@ -39,13 +39,8 @@ async fn only_checkback_pages_fail_when_the_broker_is_apaches() {
     consumer.shut_down().await;
 
     console.until_routed("%RETRY%packers").await;
-    console
-        .until("/api/dead-letters/packers", |dead_letters| column(rows(dead_letters), "/state") == ["waiting"])
-        .await;
-    assert_eq!(
-        console.post("/api/dead-letters/packers/resend", json!({"all": true, "confirm": GROUP})).await["resent"],
-        1
-    );
+    console.until("/api/dead-letters/packers", |dead_letters| column(rows(dead_letters), "/state") == ["open"]).await;
+    assert_eq!(console.post("/api/dead-letters/packers/resend", json!({"confirm": GROUP})).await["changed"], 1);
     console.no_attention("deadLetters").await;
     console.send("waits").await;
     assert!(console.attention("noConsumer").await["since"].is_i64());

@@ -44,6 +44,7 @@ async fn a_stuck_consumer_that_no_longer_pulls_goes_on_once_its_message_is_skipp
     handled.wait_for("third").await;
     console.no_attention("stuck").await;
     assert_eq!([handled.times("first"), handled.times("unreadable")], [1, 0]);
+    console.until("/api/dead-letters/packers", |page| column(rows(page), "/message/preview") == ["unreadable"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,7 +66,7 @@ async fn skip_is_rejected_when_server_side_reset_is_off() {
 async fn dead_letter_stays_open_when_another_topics_has_the_same_id() {
     let (console, cluster) = TestConsole::start(ClusterOptions::default(), 1).await;
     console.post("/api/groups", json!({"name": GROUP})).await;
-    let topics = ["%DLQ%packers", "%RETRY%packers"];
+    let topics = ["%DLQ%packers", "refunds", "returns"];
     create_topics(&cluster.name_servers(), &topics, 1).await.unwrap();
     for topic in topics {
         console.until_routed(topic).await;
@@ -76,11 +77,11 @@ async fn dead_letter_stays_open_when_another_topics_has_the_same_id() {
         console.producer.send(dead_letter.property(property::UNIQ_KEY, "FORWARDED")).await.unwrap();
     }
     console.until("/api/messages?topic=%25DLQ%25packers&key=returns", |page| !rows(page).is_empty()).await;
-    console.post("/api/dead-letters/packers/resend", json!({"keys": ["refunds"]})).await;
-    let has_states = |page: &Value| column(rows(page), "/state") == ["waiting", "resent", "waiting"];
+    console.post("/api/dead-letters/packers/resend", json!({"key": "refunds", "confirm": GROUP})).await;
+    let has_states = |page: &Value| column(rows(page), "/state") == ["open", "resent", "open"];
     console.until("/api/dead-letters/packers?all=true", has_states).await;
-    let outcome = console.post("/api/dead-letters/packers/resend", json!({"all": true, "confirm": GROUP})).await;
-    assert_eq!(outcome["resent"], 2);
+    let outcome = console.post("/api/dead-letters/packers/resend", json!({"confirm": GROUP})).await;
+    assert_eq!(outcome["changed"], 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,23 +108,23 @@ async fn poisoned_messages_leave_the_overview_when_they_are_resent_or_dismissed(
     assert_eq!((text(&dead_letters[0]["error"]), text(&dead_letters[0]["originalTopic"])), ("cannot read one", TOPIC));
 
     is_fixed.store(true, Ordering::SeqCst);
-    let resend = async |keys: Value| console.post("/api/dead-letters/packers/resend", json!({"keys": keys})).await;
+    let resend = async |request: Value| console.post("/api/dead-letters/packers/resend", request).await;
     let states = async |expected: &[&str]| {
         console.until("/api/dead-letters/packers?all=true", |page| column(rows(page), "/state") == expected).await
     };
-    console.until("/api/messages?topic=%25DLQ%25packers&key=hopeless", |page| !rows(page).is_empty()).await;
-    let outcome = resend(json!([dead_letters[1]["message"]["id"], "unknown"])).await;
-    assert_eq!((&outcome["resent"], &outcome["failed"][0]["key"]), (&json!(1), &json!("unknown")));
-    states(&["waiting", "resent", "waiting", "waiting"]).await;
-    resend(json!(["one"])).await;
-    states(&["closed", "closed", "waiting", "waiting"]).await;
+    assert_eq!(resend(json!({"ids": [dead_letters[1]["message"]["offsetId"]]})).await["changed"], 1);
+    assert_eq!(resend(json!({"key": "unknown", "confirm": GROUP})).await["changed"], 0);
+    states(&["open", "resent", "open", "open"]).await;
+    open(3).await;
+    resend(json!({"key": "one", "confirm": GROUP})).await;
+    states(&["resent", "resent", "open", "open"]).await;
     open(2).await;
 
-    assert_eq!(console.rejected("/api/dead-letters/packers/resend", json!({"all": true})).await, "not_confirmed");
-    let outcome = console.post("/api/dead-letters/packers/resend", json!({"all": true, "confirm": GROUP})).await;
-    assert_eq!((&outcome["resent"], &outcome["more"]), (&json!(2), &json!(false)));
+    assert_eq!(console.rejected("/api/dead-letters/packers/resend", json!({})).await, "not_confirmed");
+    let outcome = console.post("/api/dead-letters/packers/resend", json!({"confirm": GROUP})).await;
+    assert_eq!((&outcome["changed"], &outcome["next"]), (&json!(2), &Value::Null));
     // The message that fails again is a new dead letter.
-    states(&["closed", "closed", "closed", "closed", "waiting"]).await;
+    states(&["resent", "resent", "resent", "resent", "open"]).await;
     console.post("/api/dead-letters/packers/dismiss", json!({"confirm": GROUP})).await;
     console.no_attention("deadLetters").await;
     for body in ["one", "two", "three"] {

@@ -6,6 +6,7 @@
 mod access;
 mod apache;
 mod browser;
+mod dead_letters;
 mod document;
 mod incidents;
 mod lists;

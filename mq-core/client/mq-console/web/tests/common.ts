@@ -182,7 +182,9 @@ export function testCommonPages(test: Test, inspect: Inspect) {
     await confirm(page, "Resend all", "billing");
     await expect(outcome(page)).toContainText("resent to billing: 2");
     // The product still has no price, so both dead letters come back.
-    await expect.poll(letters).toBe(4);
+    const stored = () => cluster.admin("message dead billing --all --json").then((rows) => JSON.parse(rows).length);
+    await expect.poll(stored).toBe(4);
+    expect(await letters()).toBe(2);
     await follow(page, "billing");
     await expect(cells(page, "State")).toHaveCount(2);
     await page.getByLabel("Select order-5").check();

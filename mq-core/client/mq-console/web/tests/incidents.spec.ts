@@ -26,15 +26,16 @@ test("a consumer that is stuck on one message goes on once that message is skipp
   expect([...parcels].join()).toBe("1,2,4,5,6,7,8,9,10,11,12");
   await expect.poll(() => cluster.admin("group lag")).not.toContain("shipping");
   await visit(page, "Overview");
-  await expect(attentionItem(page, "in its dead-letter queue")).toBeVisible();
-  await expect(attentionItem(page, "shipping")).toHaveCount(0);
+  await expect(attentionItem(page, "shipping is online")).toHaveCount(0);
+  await follow(attentionItem(page, "shipping has 1 message"), "Open the dead letters");
+  await expect(row(panel(page, "Dead-letter list"), "skipped by an operator")).toContainText("<parcel order=3>");
 });
 
 test("poisoned messages show their error, and are handled once its cause is fixed", async ({ page, testbed }) => {
   const { cluster, shop } = testbed;
   await openOverview(page);
   await follow(attentionItem(page, "in its dead-letter queue"), "Open the dead letters");
-  await expect(row(page, "PRICES has no price for lamp")).toHaveCount(2);
+  await expect(row(panel(page, "Dead-letter list"), "PRICES has no price for lamp")).toHaveCount(2);
   await page.getByLabel("Select the page").check();
   await inspect(page, "console-dead-letters");
   await visit(page, "Topics");
@@ -55,6 +56,35 @@ test("poisoned messages show their error, and are handled once its cause is fixe
   await visit(page, "Overview");
   await expect(attentionItem(page, "shipping is online")).toBeVisible();
   await expect(attentionItem(page, "billing")).toHaveCount(0);
+});
+
+test("the dead letters of a key or an error are changed after a preview, and closed ones are not selected", async ({
+  page,
+}) => {
+  await page.goto("/groups/billing");
+  await expect(stat(page, "Dead letters")).toHaveText("2");
+  await press(page, "Delete");
+  await expect(cells(row(dialog(page), "PRICES has no price for lamp"), "Count")).toHaveText("2");
+  await press(dialog(page), "Cancel");
+
+  await page.goto("/dead-letters/billing");
+  const error = row(panel(page, "By error"), "PRICES has no price for lamp");
+  await expect(cells(error, "Count")).toHaveText("2");
+  await page.getByLabel("Key", { exact: true }).fill("order-5");
+  await press(page, "Dismiss the matches");
+  await expect(dialog(page)).toContainText("Open dead letters: 1");
+  await confirm(page, "Dismiss the matches", "billing");
+  await page.getByLabel("Key", { exact: true }).fill("");
+  await expect(cells(error, "Count")).toHaveText("1");
+  await press(error, "Resend");
+  await confirm(page, "Resend", "billing");
+  await expect(outcome(page)).toContainText("resent to billing: 1");
+
+  // The product still has no price, so the resent one comes back.
+  await follow(page, "All on disk");
+  await expect(cells(page, "State")).toHaveCount(3);
+  await page.getByLabel("Select the page").check();
+  await expect(page.getByRole("button", { name: "Resend 1 selected" })).toBeEnabled();
 });
 
 /** Presses a button on the page of a half message, and confirms with its transaction's id. */

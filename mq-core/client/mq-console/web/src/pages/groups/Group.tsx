@@ -24,7 +24,7 @@ export function Group({ group }: { group: string }) {
     <>
       <Reset group={group} topics={[...topics].sort(retriesLast)} />
       <PutGroup existing={live.data} />
-      <DeleteGroup group={group} />
+      <DeleteGroup group={group} hasDeadLetters={live.data.deadLetters > 0} />
     </>
   );
   return (

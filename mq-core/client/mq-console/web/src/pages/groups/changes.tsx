@@ -6,6 +6,7 @@ import { Field } from "../../ui/fields";
 import { Time, text } from "../../ui/format";
 import { translated } from "../../ui/Outcome";
 import { Facts } from "../../ui/tables";
+import { DeadLetterPreview } from "../messages/deadLetterChanges";
 
 export function PutGroup({ existing }: { existing?: Api["GroupDetails"] }) {
   const t = useText();
@@ -39,7 +40,7 @@ export function PutGroup({ existing }: { existing?: Api["GroupDetails"] }) {
   );
 }
 
-export function DeleteGroup({ group }: { group: string }) {
+export function DeleteGroup({ group, hasDeadLetters }: { group: string; hasDeadLetters: boolean }) {
   const t = useText();
   return (
     <Change
@@ -57,12 +58,15 @@ export function DeleteGroup({ group }: { group: string }) {
       }
     >
       {() => (
-        <p>
-          {t(
-            "Every broker forgets the group and its offsets. This cannot be undone.",
-            "所有 Broker 都将删除该消费组及其位点，且无法撤销。",
-          )}
-        </p>
+        <>
+          <p>
+            {t(
+              "Every broker forgets the group and its offsets, and dismisses its dead letters. This cannot be undone.",
+              "所有 Broker 都将删除该消费组及其位点，并忽略其死信，且无法撤销。",
+            )}
+          </p>
+          {hasDeadLetters && <DeadLetterPreview group={group} conditions={{}} />}
+        </>
       )}
     </Change>
   );
@@ -99,8 +103,8 @@ export function Skip({ group, of: { topic, broker, queue, committed } }: SkipPro
         <>
           <p>
             {t(
-              "This is the oldest message that the group has not finished. If a consumer is stuck on it, the group goes on with the next one. The message stays in its topic, and its page can send it to the group again.",
-              "这是该消费组尚未处理完的最早一条消息。如果消费者卡在这条消息上，跳过后将继续处理下一条。消息仍保留在主题中，可在消息详情页重新投递。",
+              "This is the oldest message that the group has not finished. If a consumer is stuck on it, the group goes on with the next one. Checkback's broker makes the message a dead letter, which you can resend or dismiss.",
+              "这是该消费组尚未处理完的最早一条消息。如果消费者卡在这条消息上，跳过后将继续处理下一条。Checkback Broker 会把这条消息转为死信，之后可以重投或忽略。",
             )}
           </p>
           <BlockingMessage at={place} />

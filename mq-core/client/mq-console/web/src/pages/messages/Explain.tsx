@@ -8,7 +8,7 @@ import { QuickChange } from "../../ui/Change";
 import { Field, Search, TopicField, useValues } from "../../ui/fields";
 import { English } from "../../ui/format";
 import { CheckNow } from "../transactions/changes";
-import { resend } from "./resend";
+import { changeDeadLetters } from "./deadLetterChanges";
 
 export function Explain() {
   const t = useText();
@@ -89,7 +89,7 @@ function RemedyButton({ remedy }: { remedy: Api["Remedy"] }) {
         <QuickChange
           type="primary"
           label={t("Send it again", "重新投递")}
-          act={() => resend(remedy.group, { keys: [remedy.key] })}
+          act={() => changeDeadLetters("resend", remedy.group, { ids: [remedy.id] })}
         />
       );
     case "check":

@@ -130,7 +130,7 @@ function Resend({ offsetId, to: { group, online } }: { offsetId: string; to: Api
             params: { path: { offsetId } },
             body: { group, confirm, by: by || undefined },
           }),
-          `消费组 ${group} 已重新处理这条消息`,
+          `已将这条消息再次交给消费组 ${group}`,
         )
       }
     >
@@ -138,8 +138,8 @@ function Resend({ offsetId, to: { group, online } }: { offsetId: string; to: Api
         <>
           <p>
             {t(
-              "A consumer handles the message now, even if its inbox has it. Its effect may happen a second time. No other group sees it.",
-              "消费者会立即处理这条消息，即使收件箱中已有记录，因此效果可能再次发生。其他消费组不受影响。",
+              "The group gets the message again, and its effect may happen a second time. A Rust consumer handles it even if its inbox has it. In other languages, an inbox that has it skips it. No other group sees it.",
+              "消费组将再次收到这条消息，效果可能再次发生。Rust 消费者即使收件箱中已有记录也会处理它；其他语言的收件箱会跳过已处理的消息。其他消费组不受影响。",
             )}
           </p>
           <OperatorField />
