@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use mq_admin::explain::{Remedy, Stage};
-use mq_admin::{Admin, QueueProgress};
+use mq_admin::explain::Remedy;
+use mq_admin::{Admin, DeadLetterState, QueueProgress};
 use mq_client::{ReceivedMessage, TxnActionRequest, property};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -70,45 +70,29 @@ impl ConsumerMonitor {
         Ok(backlogs)
     }
 
-    /// Lists each message once for its group, however often it became a dead letter.
+    /// Lists each message once for its group, however often it became a dead letter. Dismissed ones are left out.
     pub(super) async fn dead_letters(&self) -> Result<Vec<DeadLetter>> {
-        let mut known = BTreeSet::new();
         let mut dead_letters = Vec::new();
-        for broker in self.admin.masters().await? {
-            for dead in self.admin.dead_letters(&broker).await? {
-                for dead_letter in self.admin.newest_dead_letters(&dead.group, MAX_DEAD_LETTERS_PER_GROUP).await? {
-                    if known.insert((dead.group.clone(), dead_letter.message_id.clone())) {
-                        dead_letters.push(self.describe(&dead.group, &dead_letter).await?);
-                    }
+        for group in self.admin.dead_letter_groups().await? {
+            let mut known = BTreeSet::new();
+            for dead_letter in self.admin.newest_dead_letters(&group, MAX_DEAD_LETTERS_PER_GROUP).await? {
+                if !known.insert(dead_letter.message_id.clone()) {
+                    continue;
+                }
+                let state = self.admin.dead_letter_state(&group, &dead_letter).await?.unwrap_or_default();
+                if state != DeadLetterState::Dismissed {
+                    dead_letters.push(describe(&group, &dead_letter, state));
                 }
             }
         }
         Ok(dead_letters)
     }
 
-    async fn describe(&self, group: &str, dead_letter: &ReceivedMessage) -> Result<DeadLetter> {
-        let explanation = self.admin.explain(&dead_letter.message_id, dead_letter.original_topic()).await?;
-        let resends = |remedy: &Remedy| matches!(remedy, Remedy::Resend { group: to, .. } if to == group);
-        // The original message may be older than the broker keeps them. Then nothing shows that it was sent again.
-        let is_known = explanation.timeline.iter().any(|step| step.stage == Stage::DeadLetter);
-        let is_dead = !is_known || explanation.missing.iter().filter_map(|step| step.remedy.as_ref()).any(resends);
-        Ok(DeadLetter {
-            id: dead_letter.message_id.to_string(),
-            group: group.to_owned(),
-            topic: dead_letter.original_topic().map(str::to_owned),
-            order_id: dead_letter.property(property::KEYS).map(str::to_owned),
-            error: dead_letter.property(property::HANDLER_ERROR).map(str::to_owned),
-            dead_lettered_ms: dead_letter.store_timestamp.0,
-            remedy: is_dead
-                .then(|| Remedy::Resend { group: group.to_owned(), key: dead_letter.message_id.to_string() }),
-        })
-    }
-
     pub(super) async fn apply(&self, remedy: Remedy) -> Result<()> {
         match remedy {
             // The supervisor cannot map a group to its process, so it starts all stopped parts.
             Remedy::StartConsumer { .. } => self.control.start_all().await?,
-            Remedy::Resend { group, key } => drop(self.admin.resend(&group, &key).await?),
+            Remedy::Resend { group, id } => self.admin.resend_one(&group, &id).await?,
             Remedy::Check { broker, half } => {
                 let action =
                     TxnActionRequest { half: Some(half), by: "visitor".to_owned(), ..TxnActionRequest::default() };
@@ -118,5 +102,18 @@ impl ConsumerMonitor {
             }
         }
         Ok(())
+    }
+}
+
+fn describe(group: &str, dead_letter: &ReceivedMessage, state: DeadLetterState) -> DeadLetter {
+    let resend = Remedy::Resend { group: group.to_owned(), id: dead_letter.offset_message_id.to_string() };
+    DeadLetter {
+        id: dead_letter.message_id.to_string(),
+        group: group.to_owned(),
+        topic: dead_letter.original_topic().map(str::to_owned),
+        order_id: dead_letter.property(property::KEYS).map(str::to_owned),
+        error: dead_letter.property(property::HANDLER_ERROR).map(str::to_owned),
+        dead_lettered_ms: dead_letter.store_timestamp.0,
+        remedy: (state == DeadLetterState::Open).then_some(resend),
     }
 }

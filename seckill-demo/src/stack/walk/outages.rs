@@ -41,7 +41,7 @@ pub(super) async fn dead_letter_resend(shop: ShopDriver, faults: FaultInjector) 
     let order = faults.cause(IncidentKind::DeadLetter).await??;
     let admin = Admin::new(ClientOptions::new(shop.at.name_server.to_string()))?;
     let resent = admin.resend(CARRIER_GROUP, &order).await?;
-    ensure!(resent.len() == 1, "order {order} has {} dead letters", resent.len());
+    ensure!(resent == 1, "order {order} has {resent} dead letters");
     shop.reaches(&shop.user(IncidentKind::BUYER), &order, "shipped").await?;
     Ok("the parcel's message became a dead letter; an operator sent it again, and the parcel left".to_owned())
 }
