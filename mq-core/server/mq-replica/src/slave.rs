@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mq_net::Connector;
@@ -26,6 +26,7 @@ pub struct ReplicationSlave {
     receiver: LogReceiver,
     status: Mutex<(HaClientStatus, RateMeter)>,
     has_caught_up: AtomicBool,
+    master_log_start: AtomicU64,
 }
 
 impl ReplicationSlave {
@@ -36,6 +37,7 @@ impl ReplicationSlave {
             receiver: LogReceiver::new(store.clone()),
             status: Mutex::new((status, RateMeter::default())),
             has_caught_up: AtomicBool::new(false),
+            master_log_start: AtomicU64::new(0),
             store,
             connector,
             clock,
@@ -141,6 +143,17 @@ impl ReplicationSlave {
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         self.has_caught_up.load(Ordering::Relaxed)
+    }
+
+    /// The caller asks the master where its log starts, because the frames do not carry that.
+    pub fn set_master_log_start(&self, start: LogOffset) {
+        self.master_log_start.store(start.0, Ordering::Relaxed);
+    }
+
+    /// Returns the last value of [`Self::set_master_log_start`], and zero before that.
+    #[must_use]
+    pub fn master_log_start(&self) -> LogOffset {
+        LogOffset(self.master_log_start.load(Ordering::Relaxed))
     }
 
     #[must_use]

@@ -115,7 +115,10 @@ impl Store {
     #[must_use]
     pub fn has_room(&self) -> bool {
         let core = &self.0.core;
-        let lacks_segment = core.wants_spare() && !core.segments.has_room().unwrap_or(true);
+        // A follower stops behind the blank of its last file.
+        let is_at_limit = self.end() > self.min_local() && self.end().0 == core.segments.limit();
+        let needs_segment = core.wants_spare() || is_at_limit && !core.segments.has_spare();
+        let lacks_segment = needs_segment && !core.segments.has_room().unwrap_or(true);
         !lacks_segment && !core.has_write_error.load(Ordering::Relaxed)
     }
 

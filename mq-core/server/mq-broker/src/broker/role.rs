@@ -128,6 +128,16 @@ impl RoleState {
         }
     }
 
+    /// Returns the start of the master's local log as it was last reported, and zero before that. Only the master
+    /// knows whether a later file has needed messages. `None`: this broker is the master, or is elected to be it.
+    pub(crate) fn master_log_start(&self) -> Option<LogOffset> {
+        match self {
+            Self::Master(_) => None,
+            Self::Slave(slave) => Some(slave.master_log_start()),
+            Self::Replica(replica) => replica.leader.get().is_none().then(|| replica.follower.master_log_start()),
+        }
+    }
+
     /// Returns how far the log has as many copies as producers expect.
     pub(crate) fn fully_copied(&self) -> LogOffset {
         self.master().filter(|master| master.rules().waits).map_or(LogOffset(u64::MAX), |master| master.fully_copied())

@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mq_net::Stream;
@@ -19,8 +19,8 @@ use tracing::{info, warn};
 
 use super::controller::{CONNECT_TIMEOUT, RETRY_DELAY};
 use super::wire::{
-    self, Acknowledgement, GROUP_MAGIC, HEARTBEAT_INTERVAL, HandshakeRequest, HandshakeResponse, PROTOCOL_VERSION,
-    ReplicationFrameHeader,
+    self, Acknowledgement, GROUP_MAGIC, HEARTBEAT_INTERVAL, HandshakeRequest, HandshakeResponse,
+    OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, ReplicationFrameHeader,
 };
 use super::{EpochTable, LeadershipCheckNumber, Member, Role};
 use crate::receiver::{LogReceiver, READ_BYTES};
@@ -37,18 +37,39 @@ pub struct Follower {
     store: Store,
     receiver: LogReceiver,
     is_connected: AtomicBool,
+    master_log_start: AtomicU64,
+}
+
+/// A connection to a master that has accepted this slave, and the contents of its [`HandshakeResponse::Follow`].
+struct MasterSession {
+    socket: Stream,
+    cut: LogOffset,
+    epochs: EpochTable,
+    log_start: Option<LogOffset>,
 }
 
 impl Follower {
     /// The store must have been opened as a copy with a committed mark, and nothing may be written to it during this
     /// call.
     pub fn new(member: Arc<Member>, store: Store) -> Self {
-        Self { member, receiver: LogReceiver::new(store.clone()), store, is_connected: AtomicBool::new(false) }
+        Self {
+            member,
+            receiver: LogReceiver::new(store.clone()),
+            store,
+            is_connected: AtomicBool::new(false),
+            master_log_start: AtomicU64::new(0),
+        }
     }
 
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.is_connected.load(Ordering::Relaxed)
+    }
+
+    /// Returns the start of the master's local log as it was last reported, and zero before that.
+    #[must_use]
+    pub fn master_log_start(&self) -> LogOffset {
+        LogOffset(self.master_log_start.load(Ordering::Relaxed))
     }
 
     /// Follows one master after the other, until this replica is elected. Returns its epoch then, `None` after `stop`,
@@ -104,7 +125,8 @@ impl Follower {
             return Err(ReplicationConnectionError::Closed);
         };
         let handshake = HandshakeRequest {
-            protocol: PROTOCOL_VERSION,
+            protocol: OLDEST_PROTOCOL_VERSION,
+            newest_protocol: Some(PROTOCOL_VERSION),
             group: self.member.group(),
             id: registration.id,
             incarnation: registration.incarnation,
@@ -120,23 +142,25 @@ impl Follower {
             let _ =
                 membership.wait_for(|known| known.role() != role || known.registration() != Some(registration)).await;
         }));
-        let (mut socket, cut, epochs) = tokio::select! {
+        let MasterSession { mut socket, cut, epochs, log_start } = tokio::select! {
             biased;
             _ = &mut changed => return Ok(()),
             result = self.open_session(&address, &handshake) => result?,
         };
+        self.master_log_start.store(log_start.unwrap_or_default().0, Ordering::Relaxed);
         // This is not cancelled, because the next role must not begin while the log is being cut.
         self.adopt(cut, epochs).await?;
         info!(%master, %epoch, from = %self.store.end(), "connected to the master");
         self.member.set_problem(None);
         self.is_connected.store(true, Ordering::Relaxed);
         let (input, output) = socket.split();
+        let input = BufReader::with_capacity(READ_BYTES, input);
         let round = watch::Sender::new(LeadershipCheckNumber(0));
         let ended = tokio::select! {
             biased;
             _ = changed => Ok(()),
             Err(error) = self.acknowledge(output, round.subscribe()) => Err(error),
-            Err(error) = self.receive(BufReader::with_capacity(READ_BYTES, input), &round) => Err(error),
+            Err(error) = self.receive(input, &round, log_start.is_some()) => Err(error),
         };
         self.is_connected.store(false, Ordering::Relaxed);
         ended
@@ -146,7 +170,7 @@ impl Follower {
         &self,
         address: &str,
         handshake: &HandshakeRequest,
-    ) -> Result<(Stream, LogOffset, EpochTable), ReplicationConnectionError> {
+    ) -> Result<MasterSession, ReplicationConnectionError> {
         let connector = self.member.options.connector.clone().timeout(CONNECT_TIMEOUT);
         let mut socket = connector.connect(address).await?;
         let exchange = async {
@@ -155,7 +179,9 @@ impl Follower {
             wire::read_json(&mut socket).await
         };
         match read_within(READ_TIMEOUT, exchange).await? {
-            HandshakeResponse::Follow { cut, epochs } => Ok((socket, cut, epochs)),
+            HandshakeResponse::Follow { cut, epochs, log_start } => {
+                Ok(MasterSession { socket, cut, epochs, log_start })
+            }
             HandshakeResponse::TooOld { end, min } => Err(ReplicationConnectionError::TooOld { end, min }),
             HandshakeResponse::Rejected(reason) => Err(ReplicationConnectionError::Rejected(reason)),
             HandshakeResponse::OtherEpoch(epoch) => {
@@ -214,11 +240,13 @@ impl Follower {
         &self,
         mut input: BufReader<impl AsyncRead + Unpin>,
         round: &watch::Sender<LeadershipCheckNumber>,
+        has_log_start: bool,
     ) -> Result<Infallible, ReplicationConnectionError> {
         let mut assembler = self.receiver.assembler();
         let mut committed = self.store.high_watermark();
         loop {
-            let head = read_within(READ_TIMEOUT, ReplicationFrameHeader::read(&mut input)).await?;
+            let head = read_within(READ_TIMEOUT, ReplicationFrameHeader::read(&mut input, has_log_start)).await?;
+            self.master_log_start.store(head.log_start.0, Ordering::Relaxed);
             round.send_if_modified(|round| std::mem::replace(round, head.round) != head.round);
             if crc32fast::hash(assembler.read(&mut input, head.at, head.size).await?) != head.crc {
                 return Err(ReplicationConnectionError::FrameDamaged(head.at));

@@ -80,11 +80,11 @@ async fn read_handshake(leader: &Leader, socket: &mut Stream) -> Result<Handshak
 
 /// Decides where a slave goes on in a master's log that has these offsets.
 fn decide_handshake(leader: &Leader, handshake: &HandshakeRequest, log: &Range<LogOffset>) -> HandshakeResponse {
-    if handshake.protocol != PROTOCOL_VERSION {
+    let newest = handshake.newest_protocol.unwrap_or(handshake.protocol);
+    if !(handshake.protocol..=newest).contains(&PROTOCOL_VERSION) {
         return HandshakeResponse::Rejected(format!(
-            "the master speaks version {PROTOCOL_VERSION} of the group's protocol, and the slave version {}; run the same \
-             release on both",
-            handshake.protocol
+            "the master speaks version {PROTOCOL_VERSION} of the group's protocol, and the slave version {newest}; run \
+             the same release on both"
         ));
     }
     if handshake.epoch != leader.epoch {
@@ -101,7 +101,7 @@ fn decide_handshake(leader: &Leader, handshake: &HandshakeRequest, log: &Range<L
     if handshake.min < cut && cut < log.start {
         return HandshakeResponse::TooOld { end: cut, min: log.start };
     }
-    HandshakeResponse::Follow { cut, epochs }
+    HandshakeResponse::Follow { cut, epochs, log_start: Some(log.start) }
 }
 
 async fn send(
@@ -115,9 +115,8 @@ async fn send(
         wakeup.mark_unchanged();
         let (committed, round) = leader.marks();
         let bytes = read(&leader.store, at, leader.store.end()).await?;
-        let head =
-            ReplicationFrameHeader { at, size: bytes.len() as u32, committed, round, crc: crc32fast::hash(&bytes) }
-                .encode();
+        let (size, crc, log_start) = (bytes.len() as u32, crc32fast::hash(&bytes), leader.store.min_local());
+        let head = ReplicationFrameHeader { at, size, committed, round, crc, log_start }.encode();
         at = at.plus(bytes.len() as u64);
         sent.store(at.0, Ordering::Relaxed);
         output.write_all_buf(&mut Buf::chain(&head[..], &bytes[..])).await?;

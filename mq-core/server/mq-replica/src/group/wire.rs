@@ -3,7 +3,7 @@
 //! ```text
 //! slave → master   −1 i64, length u32, JSON of Hello           the −1 tells it from a plain slave
 //! master → slave   length u32, JSON of Meeting
-//! master → slave   at u64, size u32, committed u64, round u64, CRC-32 of the bytes u32, bytes
+//! master → slave   at u64, size u32, committed u64, round u64, CRC-32 of the bytes u32, log start u64, bytes
 //! slave → master   durable u64, round u64
 //! ```
 
@@ -18,8 +18,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{EpochTable, LeadershipCheckNumber};
 
-/// The version of these frames and of the control records. A master only accepts slaves with the same one.
-pub(super) const PROTOCOL_VERSION: u32 = 4;
+/// The version of these frames and of the control records. A master only accepts slaves that speak it.
+pub(super) const PROTOCOL_VERSION: u32 = 5;
+/// A slave also follows a master of this version, so that a group can upgrade its slaves first. Such a master does not
+/// report where its log starts.
+pub(super) const OLDEST_PROTOCOL_VERSION: u32 = 4;
 pub(super) const GROUP_MAGIC: i64 = -1;
 /// An idle side sends a heartbeat after this time.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,8 +32,10 @@ const MAX_JSON_BYTES: u32 = 1 << 20;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct HandshakeRequest {
-    /// The slave's [`PROTOCOL_VERSION`].
+    /// The slave's [`OLDEST_PROTOCOL_VERSION`]. A master of version 4 reads only this field.
     pub(super) protocol: u32,
+    /// The slave's [`PROTOCOL_VERSION`]. `None`: it speaks only `protocol`.
+    pub(super) newest_protocol: Option<u32>,
     pub(super) group: String,
     pub(super) id: ReplicaId,
     pub(super) incarnation: Incarnation,
@@ -45,8 +50,9 @@ pub(super) struct HandshakeRequest {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(super) enum HandshakeResponse {
-    /// The slave cuts its log at `cut`, and then takes these epochs.
-    Follow { cut: LogOffset, epochs: EpochTable },
+    /// The slave cuts its log at `cut`, and then takes these epochs. `log_start` reaches even a slave whose disk
+    /// rejects that. A master of version 4 has it neither here nor in its frames.
+    Follow { cut: LogOffset, epochs: EpochTable, log_start: Option<LogOffset> },
     /// The other side leads another epoch.
     OtherEpoch(Epoch),
     /// The slave's log equals the master's up to `end`, and the master's files begin later, at `min`.
@@ -78,10 +84,12 @@ pub(super) struct ReplicationFrameHeader {
     pub(super) committed: LogOffset,
     pub(super) round: LeadershipCheckNumber,
     pub(super) crc: u32,
+    /// The start of the master's local log.
+    pub(super) log_start: LogOffset,
 }
 
 impl ReplicationFrameHeader {
-    const BYTES: usize = 32;
+    const BYTES: usize = 40;
 
     pub(super) fn encode(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
@@ -91,12 +99,15 @@ impl ReplicationFrameHeader {
         room.put_u64(self.committed.0);
         room.put_u64(self.round.0);
         room.put_u32(self.crc);
+        room.put_u64(self.log_start.0);
         bytes
     }
 
-    pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+    /// The log start is zero if the master sends none.
+    pub(super) async fn read(input: &mut (impl AsyncRead + Unpin), has_log_start: bool) -> io::Result<Self> {
         let mut bytes = [0; Self::BYTES];
-        input.read_exact(&mut bytes).await?;
+        let length = if has_log_start { Self::BYTES } else { Self::BYTES - size_of::<u64>() };
+        input.read_exact(&mut bytes[..length]).await?;
         let mut rest = &bytes[..];
         Ok(Self {
             at: LogOffset(rest.get_u64()),
@@ -104,6 +115,7 @@ impl ReplicationFrameHeader {
             committed: LogOffset(rest.get_u64()),
             round: LeadershipCheckNumber(rest.get_u64()),
             crc: rest.get_u32(),
+            log_start: LogOffset(rest.get_u64()),
         })
     }
 }

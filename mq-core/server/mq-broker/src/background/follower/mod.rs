@@ -2,6 +2,7 @@
 
 mod addresses;
 mod log_comparison;
+mod log_start;
 mod master;
 mod progress;
 mod queues;
@@ -20,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use self::addresses::MasterAddressCandidates;
+use self::log_start::SlaveLogStartSync;
 use self::master::MasterClient;
 use self::progress::SlaveProgressSync;
 use self::users::SlaveUserSync;
@@ -112,11 +114,14 @@ async fn follow(
     };
     slave.synced_to(broker.log.store.end()).await;
     log_comparison::compare_logs(&broker.log.store, &mut master).await?;
+    // On a full disk, each of the next steps may end the connection.
+    let mut log_start = SlaveLogStartSync::default();
+    log_start.advance(&broker.log.store, slave, &mut master).await?;
     queues::copy_starts(&broker.log, &broker.replication, &mut master).await?;
     // The settings come first, or this slave could expire old log files that the master's retention still keeps.
     tables::copy_settings(broker, &mut master).await?;
     let tables = async {
-        let ended = copy_tables(broker, slave, &mut master).await;
+        let ended = copy_tables(broker, slave, &mut master, &mut log_start).await;
         slave.set_caught_up(false);
         sleep(LOG_DRAIN_TIMEOUT).await;
         ended
@@ -173,6 +178,7 @@ async fn copy_tables(
     broker: &Arc<Broker>,
     slave: &ReplicationSlave,
     master: &mut MasterClient,
+    log_start: &mut SlaveLogStartSync,
 ) -> Result<Infallible, FollowError> {
     let mut progress = SlaveProgressSync::default();
     let mut users = SlaveUserSync::default();
@@ -184,6 +190,7 @@ async fn copy_tables(
         unless_rejected(tables::copy_groups(broker, master).await)?;
         unless_rejected(tables::copy_cluster(broker, master).await)?;
         unless_rejected(progress.advance(broker, master).await)?;
+        unless_rejected(log_start.advance(&broker.log.store, slave, master).await)?;
         slave.set_caught_up(progress.has_caught_up(broker.log.store.visible()));
         sleep((began.elapsed() * 10).clamp(COPY_INTERVAL_BOUNDS.0, COPY_INTERVAL_BOUNDS.1)).await;
     }

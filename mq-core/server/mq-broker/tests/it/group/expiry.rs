@@ -2,11 +2,12 @@
 
 use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_store::{Store, StoreOptions};
-use mq_test_support::eventually;
+use mq_test_support::{eventually, matching};
 
 use super::*;
-use crate::expired_queues::{self, expire_all, queues, send_every_kind};
+use crate::expired_queues::{self, queues, send_every_kind};
 use crate::harness::SendBuilder;
+use crate::retention::HOUR;
 
 #[tokio::test]
 async fn expired_queues_continue_at_their_ends_after_all_disks_were_replaced() {
@@ -14,7 +15,14 @@ async fn expired_queues_continue_at_their_ends_after_all_disks_were_replaced() {
     send_every_kind(&mut group.connect(group.in_sync(3).await).await, &group.clock, "old").await;
     let mut expired = Vec::new();
     for machine in 0..3 {
-        expired = expire_all(&mut group.connect(machine).await, &group.clock).await;
+        let mut client = group.connect(machine).await;
+        expired = eventually("all queues have expired", async || {
+            call_ok(&mut client, SendBuilder::to("Fill").body(vec![7; 32 << 10]).command()).await;
+            group.clock.advance(HOUR);
+            group.clean_logs().await;
+            matching(queues(&mut client).await, |queues| queues.iter().all(|queue| queue.start == queue.end))
+        })
+        .await;
     }
     for machine in 0..3 {
         group.in_sync(3).await;

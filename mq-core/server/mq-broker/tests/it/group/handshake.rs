@@ -14,10 +14,11 @@ use super::{Group, NAME};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_ATTEMPTS: usize = 24;
 
-/// Returns the master's response to a slave that speaks `version` and names an epoch that is over.
-async fn handshake(group: &Group, version: u32) -> Value {
+/// Returns the master's response to a slave that speaks these versions and names an epoch that is over.
+async fn handshake(group: &Group, oldest: u32, newest: Option<u32>) -> Value {
     let request = json!({
-        "protocol": version, "group": NAME, "id": 9, "incarnation": 1, "epoch": 0, "epochs": [], "min": 0, "end": 0, "settings": [],
+        "protocol": oldest, "newestProtocol": newest, "group": NAME, "id": 9, "incarnation": 1, "epoch": 0, "epochs": [],
+        "min": 0, "end": 0, "settings": [],
     });
     let request = request.to_string();
     for _ in 0..MAX_ATTEMPTS {
@@ -39,13 +40,15 @@ async fn handshake(group: &Group, version: u32) -> Value {
 }
 
 #[tokio::test]
-async fn master_rejects_slave_when_protocol_versions_differ() {
+async fn master_rejects_slave_when_it_does_not_speak_the_masters_version() {
     let group = Group::start("").await;
-    for version in [3, 5] {
-        let response = handshake(&group, version).await;
-        let expected = format!("version 4 of the group's protocol, and the slave version {version}");
+    for version in [4, 6] {
+        let response = handshake(&group, version, None).await;
+        let expected = format!("version 5 of the group's protocol, and the slave version {version}");
         assert!(response["rejected"].as_str().is_some_and(|reason| reason.contains(&expected)), "{response}");
     }
-    let response = handshake(&group, 4).await;
-    assert!(response["otherEpoch"].is_u64(), "the same version passes the check: {response}");
+    for (oldest, newest) in [(4, Some(5)), (5, None), (5, Some(6))] {
+        let response = handshake(&group, oldest, newest).await;
+        assert!(response["otherEpoch"].is_u64(), "versions {oldest} to {newest:?} pass the check: {response}");
+    }
 }

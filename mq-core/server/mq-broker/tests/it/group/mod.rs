@@ -9,6 +9,7 @@ mod expiry;
 mod faults;
 mod forwarding;
 mod handshake;
+mod log_start;
 mod migration;
 mod name_servers;
 mod network;
@@ -277,6 +278,14 @@ impl Group {
             self.master_now().await == Some(to)
         })
         .await;
+    }
+
+    /// Asks each running replica to delete its expired files. A slave deletes only those that its master has deleted,
+    /// so the caller repeats this.
+    pub(crate) async fn clean_logs(&self) {
+        for machine in (0..3).filter(|machine| self.status(*machine).is_some()) {
+            call_ok(&mut self.connect(machine).await, Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
+        }
     }
 
     /// Waits until the master has no control record left to write, and has committed its log. Returns its status.

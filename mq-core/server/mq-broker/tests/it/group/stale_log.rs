@@ -4,7 +4,6 @@ use mq_broker::tier::testing::FaultyStore;
 
 use super::*;
 use crate::harness::SendBuilder;
-use crate::retention::clean;
 use crate::tier::{SMALL_FILES, TAIL_INTERVAL, fill_files, use_bucket};
 
 #[tokio::test]
@@ -21,10 +20,9 @@ async fn replica_copies_the_local_files_anew_when_its_log_ends_before_them() {
 
     fill_files(&mut client, 3).await;
     for machine in others(away) {
-        let mut operator = group.connect(machine).await;
         eventually("the files that the replica needs are gone", async || {
             group.clock.advance(TAIL_INTERVAL);
-            clean(&mut operator).await;
+            group.clean_logs().await;
             group.status(machine).is_some_and(|status| status.min > end)
         })
         .await;

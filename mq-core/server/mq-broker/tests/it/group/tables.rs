@@ -165,7 +165,7 @@ async fn a_new_replica_gets_the_tables_although_the_files_that_made_them_are_gon
         eventually("the first log file expires", async || {
             call_ok(&mut client, SendBuilder::to("Fill").body(vec![7; 32 << 10]).command()).await;
             group.clock.advance(HOUR);
-            call_ok(&mut client, Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
+            group.clean_logs().await;
             group.status(machine).is_some_and(|status| status.min.0 > 0)
         })
         .await;

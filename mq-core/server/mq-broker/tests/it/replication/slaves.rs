@@ -138,6 +138,8 @@ async fn a_slave_keeps_the_file_of_a_popped_message_until_it_is_acknowledged() {
     of_slave.clock.advance(retention::HOUR);
     assert_eq!(retention::clean(&mut at_slave).await, 0);
     pop::call_ok(&mut client, held.ack()).await;
+    of_master.clock.advance(retention::HOUR);
+    eventually("the master deletes a file", async || retention::clean(&mut client).await > 0).await;
     eventually("the slave deletes a file", async || retention::clean(&mut at_slave).await > 0).await;
 }
 

@@ -63,7 +63,7 @@ async fn group_archives_again_after_a_fork_when_it_has_accepted_a_loss() {
         let mut operator = group.connect(machine).await;
         let after = eventually("the replica follows the new branch, and deletes its files", async || {
             group.machines[machine].clock.advance(TAIL_INTERVAL);
-            call_ok(&mut operator, Command::request(request::DELETE_EXPIRED_COMMITLOG)).await;
+            group.clean_logs().await;
             matching(status(&mut operator).await, |now| now.local_start >= conflict.committed_end)
         })
         .await;
