@@ -3,15 +3,15 @@
 
 use std::io;
 
-use crate::backend::{Backend, DirEntry, open_if_exists};
+use crate::backend::{Backend, DirEntry, open_if_exists, replace_file};
 use crate::error::{IoResultPathExt, OpenError};
 use crate::queue;
+use crate::store::Store;
 
 /// The newest format of the directory that this release reads, including the broker's and the replica's files in it.
 /// A release raises it when an older one would misread or ignore something that it writes.
-pub(crate) const FORMAT: u32 = 1;
-/// Holds the format as a decimal number. A store without this file has format 1, as Apache's stores do. A release with a
-/// later format must make the file durable before it writes anything in that format.
+pub const FORMAT: u32 = 2;
+/// Holds the format as a decimal number. A store without this file has format 1, as Apache's stores do.
 const FORMAT_PATH: &str = "checkback/format";
 const MAX_FORMAT_FILE_BYTES: u64 = 16;
 
@@ -56,6 +56,18 @@ pub fn check_compatibility(backend: &dyn Backend) -> Result<(), OpenError> {
         }
     }
     Ok(())
+}
+
+impl Store {
+    /// Records this release's format durably, so that older releases reject the directory. Call it before anything is
+    /// written in that format.
+    pub fn raise_format(&self) -> Result<(), OpenError> {
+        let backend = self.files();
+        if read_format(backend).at_path(backend, FORMAT_PATH)? != Some(FORMAT) {
+            replace_file(backend, FORMAT_PATH, format!("{FORMAT}\n").as_bytes()).at_path(backend, FORMAT_PATH)?;
+        }
+        Ok(())
+    }
 }
 
 /// Returns `None` if the file has no number.

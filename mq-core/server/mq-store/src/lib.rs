@@ -47,7 +47,7 @@ pub use append::{AppendedRecordOffsets, has_entry};
 pub use backend::MemoryBackend;
 pub use backend::{Backend, FileBackend};
 pub use clock::{CLOCK_TOLERANCE, Clock, ManualClock, SystemClock};
-pub use compatibility::check_compatibility;
+pub use compatibility::{FORMAT, check_compatibility};
 pub use core::{MessageArrival, StoreListener};
 pub use error::{
     AppendError, ChecksumMismatch, CloseError, DiskError, DiskFull, FlushWaitError, OpenError, PoisonedError,

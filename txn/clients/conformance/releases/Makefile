@@ -6,6 +6,7 @@
 #   git                 today's         HEAD's, from a git URL           HEAD's, from a git URL
 #   programs-VERSION    the release's   today's packages                 today's
 #   libraries-VERSION   the release's   the release's                    today's, with today's tables
+#   servers-VERSION     none            none                             the release's beside today's
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -32,7 +33,7 @@ contract_cases := every_case_has_its_outcome|repeated_delivery_changes_the_datab
 contract_variants := spring_jdbc|go_sql|python_sqlalchemy
 contract := (package(conformance) & test(/^(examples|node)::|::($(contract_cases))::($(contract_variants))_on_/))
 
-test: packages git $(addprefix programs-,$(versions)) $(addprefix libraries-,$(versions))
+test: packages git $(addprefix programs-,$(versions)) $(addprefix libraries-,$(versions)) $(addprefix servers-,$(versions))
 
 packages: dist
 	$(call build,go python spring,$(root),$(root),$(output)/$@)
@@ -55,6 +56,10 @@ libraries-%: $(output)/%/Cargo.toml always
 	$(MAKE) -C $(<D)/txn/clients/node example
 	$(call build,go python rust,$(<D),$(<D),$(<D)/target)
 	$(call run,$(<D)/target,$(call first_programs,go|python|rust) + $(sdk_examples) + $(contract))
+
+servers-%: $(output)/%/Cargo.toml always
+	cargo build --locked --manifest-path $< --package mq-server --bin mq --target-dir $(output)/$@
+	export RELEASED_MQ_BIN=$(output)/$@/debug/mq; $(call run,$(output)/$@,package(mq-server) & test(/^upgrade::released_servers::/))
 
 dist:
 	for language in go python spring; do $(MAKE) -C $(root)/txn/clients/$$language dist; done

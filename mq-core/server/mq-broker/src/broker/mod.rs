@@ -425,6 +425,7 @@ fn open_store(
         ..config
     };
     config.check(disk.limit_bytes)?;
+    store.raise_format()?;
     info!(
         clean_shutdown = report.clean,
         scanned_from = report.scanned_from.0,

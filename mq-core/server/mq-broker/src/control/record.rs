@@ -81,6 +81,8 @@ pub(crate) enum ControlRecord {
     },
     /// Begins a snapshot: all tables, consumer offsets, ends of queues and counts of checks.
     SnapshotBegin,
+    /// A part of a snapshot: the format of its writer's store. It keeps an older release from restoring the log.
+    Format(u32),
     Table(ReplicatedTableName, Value),
     /// Ends a snapshot. A snapshot without it was cut off by a crash or a change of master.
     #[serde(rename_all = "camelCase")]
@@ -142,7 +144,10 @@ impl ControlRecord {
     /// An error says what this version does not know.
     pub(super) fn read(message: &Message) -> Result<Self, String> {
         match message.flag {
-            JSON => serde_json::from_slice(&message.body).map_err(|error| error.to_string()),
+            JSON => match serde_json::from_slice::<Self>(&message.body).map_err(|error| error.to_string())? {
+                Self::Format(format) if format > mq_store::FORMAT => Err(format!("the store has format {format}")),
+                record => Ok(record),
+            },
             OFFSET_CHANGES => Ok(Self::OffsetChanges(message.body.clone())),
             ALL_OFFSETS => Ok(Self::AllOffsets(message.body.clone())),
             flag => Err(format!("unknown flag {flag}")),

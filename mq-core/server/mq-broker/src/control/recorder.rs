@@ -105,7 +105,9 @@ impl ControlRecorder {
         state.snapshot_end = None;
         let tables = state.tables.iter().map(|(name, table)| ControlRecord::Table(*name, table.clone()));
         let patched = state.patched_tables.iter().map(|(name, json)| ControlRecord::SerializedTable(*name, json()));
-        let parts = tables.chain(patched).chain(offsets.into_iter().map(ControlRecord::AllOffsets)).chain(others);
+        let format = std::iter::once(ControlRecord::Format(mq_store::FORMAT));
+        let parts =
+            format.chain(tables).chain(patched).chain(offsets.into_iter().map(ControlRecord::AllOffsets)).chain(others);
         let log_start = self.store.min_local();
         let ends = ControlRecord::SnapshotEnd { first: self.store.queue_end(topic::CONTROL, RECORDS), log_start };
         let now = self.clock.now();

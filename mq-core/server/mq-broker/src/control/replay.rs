@@ -103,6 +103,7 @@ impl ControlRecordReplayer {
     fn take(&mut self, at: LogOffset, record: ControlRecord, replayed: &mut ControlReplayBatch) {
         match record {
             ControlRecord::EpochOpened { .. }
+            | ControlRecord::Format(_)
             | ControlRecord::TopicDeleted(..)
             | ControlRecord::TimersImported(_)
             | ControlRecord::DeadLetters(_)
@@ -243,6 +244,20 @@ mod tests {
 
     use super::*;
     use crate::control::ControlRecorder;
+
+    #[test]
+    fn replay_fails_when_a_snapshot_has_a_newer_format() {
+        let clock = Arc::new(ManualClock::at(UnixMillis(1)));
+        let options = StoreOptions { segment_bytes: 64 << 10, ..StoreOptions::default() };
+        let (store, _) = Store::open(Arc::new(MemoryBackend::default()), options, clock.clone()).unwrap();
+        let recorder = ControlRecorder::new(store.clone(), SocketAddr::from(([127, 0, 0, 1], 1)), clock);
+        for (format, is_unknown) in [(mq_store::FORMAT, false), (mq_store::FORMAT + 1, true)] {
+            recorder.snapshot(Vec::new(), vec![ControlRecord::Format(format)]).unwrap();
+            store.flush().unwrap();
+            let replayed = ControlRecordReplayer::default().next(&store, LogOffset::ZERO);
+            assert_eq!(matches!(replayed, Err(ControlReplayError::Unknown { .. })), is_unknown, "format {format}");
+        }
+    }
 
     #[test]
     fn first_user_is_found_before_and_after_its_record_is_committed() {

@@ -54,6 +54,11 @@ impl MqProcess {
         Self::ready(command(arguments).envs(variables.iter().copied()))
     }
 
+    /// Starts another program than `mq` of this build, and waits until it is ready.
+    pub(crate) fn ready_program(program: &str, arguments: &[&str]) -> Self {
+        Self::ready(base_command(program).args(arguments))
+    }
+
     fn ready(command: &mut Command) -> Self {
         let mut mq = Self::spawn(command, Stdio::inherit());
         mq.wait_until_ready();
@@ -164,6 +169,12 @@ pub(crate) fn run_mq(arguments: &[&str]) -> (bool, String, String) {
     (output.status.success(), text(output.stdout), text(output.stderr))
 }
 
+/// Runs another program than `mq` of this build to completion. Returns whether it succeeded, and its stderr.
+pub(crate) fn run_program(program: &str, arguments: &[&str]) -> (bool, String) {
+    let output = base_command(program).args(arguments).stderr(Stdio::piped()).output().expect("it starts");
+    (output.status.success(), String::from_utf8(output.stderr).expect("text"))
+}
+
 /// Like [`run_mq`], with these variables.
 pub(crate) fn run_mq_with_environment(arguments: &[&str], variables: &[(&str, &str)]) -> (bool, String, String) {
     let output = command(arguments).envs(variables.iter().copied()).stderr(Stdio::piped()).output().expect("mq starts");
@@ -188,7 +199,7 @@ pub(crate) fn run_mq_with_input(arguments: &[&str], line: &str) -> (bool, String
 }
 
 /// `MQ_BIN` names another program, such as that of a release, which writes that release's fixtures.
-fn program() -> String {
+pub(crate) fn program() -> String {
     std::env::var("MQ_BIN").unwrap_or_else(|_| env!("CARGO_BIN_EXE_mq").to_owned())
 }
 

@@ -110,7 +110,7 @@ fn error_with_file(path: &str, contents: &str) -> Option<String> {
 #[test]
 fn open_fails_when_the_directory_has_data_that_this_release_cannot_read() {
     for (path, contents, reason) in [
-        ("checkback/format", "2\n", "has format 2, and this release reads formats up to 1"),
+        ("checkback/format", "3\n", "has format 3, and this release reads formats up to 2"),
         ("checkback/format", "", "no format number"),
         ("dledger-n0/data", "", "DLedger"),
         ("consumequeue/CURRENT", "", "consume queues in RocksDB"),
@@ -127,9 +127,12 @@ fn open_fails_when_the_directory_has_data_that_this_release_cannot_read() {
 
 #[test]
 fn open_accepts_its_own_format_and_the_unused_database_of_a_default_apache_broker() {
-    for (path, contents) in
-        [("checkback/format", "1\n"), ("rocksdbstore/000004.log", ""), ("rocksdbstore/MANIFEST-000005", "families")]
-    {
+    for (path, contents) in [
+        ("checkback/format", "1\n"),
+        ("checkback/format", "2\n"),
+        ("rocksdbstore/000004.log", ""),
+        ("rocksdbstore/MANIFEST-000005", "families"),
+    ] {
         assert_eq!(error_with_file(path, contents), None, "{path}");
     }
 }

@@ -8,6 +8,7 @@ mod clients;
 mod contents;
 mod json_keys;
 mod preview;
+mod released_servers;
 mod tarball;
 mod topology;
 mod write;
@@ -65,6 +66,14 @@ fn single_broker_continues_the_store_of_the_preview() {
 #[test]
 fn replica_group_continues_the_stores_and_controller_of_the_preview() {
     preview::check(Topology { brokers: 1, ..Topology::GROUPS }, &Path::new(FIXTURES).join("0.1.0-group.tar.gz"));
+}
+
+#[test]
+fn store_gets_the_format_that_the_first_release_rejects() {
+    let operator = Operator::new();
+    assert!(operator.up("").stop().success());
+    let format = fs::read_to_string(operator.path("store/checkback/format")).unwrap();
+    assert!(format.trim().parse::<u32>().unwrap() > 1, "{format}");
 }
 
 #[test]
