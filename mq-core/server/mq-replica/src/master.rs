@@ -137,7 +137,7 @@ impl ReplicationMaster {
     pub(crate) fn note_sent(&self, slave: SocketAddr, at: LogOffset, bytes: usize) {
         let mut sent = self.sent.lock();
         let (end, rate) = sent.entry(slave).or_default();
-        *end = at.plus(bytes as u64);
+        *end = at.plus(bytes as u64).max(*end);
         rate.add(bytes, self.clock.uptime());
     }
 

@@ -32,7 +32,7 @@ impl LogReceiver {
 
     /// Begins the frames of one connection.
     pub(crate) fn assembler(&self) -> RecordAssembler<'_> {
-        RecordAssembler { receiver: self, bytes: BytesMut::new(), start: LogOffset::ZERO }
+        RecordAssembler { receiver: self, bytes: BytesMut::new(), start: LogOffset::ZERO, blank_end: LogOffset::ZERO }
     }
 }
 
@@ -42,6 +42,8 @@ pub(crate) struct RecordAssembler<'r> {
     bytes: BytesMut,
     /// Their place in the log.
     start: LogOffset,
+    /// The end of the last long blank, which was stored with its head alone. The frames below it are dropped.
+    blank_end: LogOffset,
 }
 
 impl RecordAssembler<'_> {
@@ -79,6 +81,10 @@ impl RecordAssembler<'_> {
         &mut self,
         input: &BufReader<impl AsyncRead>,
     ) -> Result<bool, ReplicationConnectionError> {
+        if self.start < self.blank_end {
+            self.bytes.clear();
+            return Ok(true);
+        }
         if !input.buffer().is_empty() && self.bytes.len() < FRAME_BYTES {
             return Ok(false);
         }
@@ -87,8 +93,11 @@ impl RecordAssembler<'_> {
         while !bytes.is_empty()
             && let taken @ 1.. = store.receive(self.start, &bytes)?
         {
-            bytes.advance(taken);
             self.start = self.start.plus(taken as u64);
+            if taken > bytes.len() {
+                self.blank_end = self.start;
+            }
+            bytes.advance(taken.min(bytes.len()));
         }
         self.bytes = bytes.into();
         self.receiver.synced_to(LogOffset(store.end().0.saturating_sub(MAX_UNSYNCED_BYTES))).await;

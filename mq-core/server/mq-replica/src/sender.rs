@@ -48,7 +48,7 @@ async fn copy(
     master.decide(|in_sync| in_sync.connected(slave, from));
     let (input, output) = socket.split();
     tokio::select! {
-        ended = send(master, output, slave, from) => ended,
+        ended = send(master, output, slave) => ended,
         ended = receive_acks(master, BufReader::new(input), slave) => ended,
     }
 }
@@ -57,10 +57,10 @@ async fn send(
     master: &ReplicationMaster,
     mut output: impl AsyncWrite + Unpin,
     slave: SocketAddr,
-    mut at: LogOffset,
 ) -> Result<Infallible, ReplicationConnectionError> {
     let mut durable = master.durable.clone();
     loop {
+        let at = master.sent_to(slave);
         // Without new bytes, the frame is a heartbeat.
         let _ = timeout(HEARTBEAT_INTERVAL, durable.wait_for(|durable| *durable > at)).await;
         master.decide(|_| ());
@@ -68,7 +68,6 @@ async fn send(
         master.note_sent(slave, at, bytes.len());
         let (start, size) = (at.0.to_be_bytes(), (bytes.len() as u32).to_be_bytes());
         output.write_all_buf(&mut Buf::chain(&start[..], &size[..]).chain(&bytes[..])).await?;
-        at = at.plus(bytes.len() as u64);
     }
 }
 
@@ -85,6 +84,20 @@ pub(crate) async fn read(store: &Store, at: LogOffset, end: LogOffset) -> Result
     Ok(loaded.await.map_err(io::Error::other)??)
 }
 
+/// Checks an acknowledgement beyond the bytes that were `sent`. A slave stores a long blank as soon as it has its head,
+/// and acknowledges the end of that file. The sender then skips the rest of the blank.
+pub(crate) fn check_skip(
+    store: &Store,
+    sent: LogOffset,
+    acknowledged: LogOffset,
+) -> Result<(), ReplicationConnectionError> {
+    if acknowledged.0 == sent.0.next_multiple_of(store.segment_bytes()) && acknowledged <= store.end() {
+        Ok(())
+    } else {
+        Err(ReplicationConnectionError::NeverSent { acknowledged, sent })
+    }
+}
+
 async fn receive_acks(
     master: &ReplicationMaster,
     mut input: impl AsyncRead + Unpin,
@@ -94,7 +107,8 @@ async fn receive_acks(
         let acknowledged = LogOffset(read_with_timeout(input.read_u64()).await?);
         let sent = master.sent_to(slave);
         if acknowledged > sent {
-            return Err(ReplicationConnectionError::NeverSent { acknowledged, sent });
+            check_skip(&master.store, sent, acknowledged)?;
+            master.note_sent(slave, acknowledged, 0);
         }
         master.decide(|in_sync| in_sync.on_ack(slave, acknowledged));
     }

@@ -18,7 +18,7 @@ use crate::options::{DispatchRules, StoreOptions};
 use crate::queue::{ConsumeQueue, QueueEntry, QueueTable};
 use crate::receive::{self, ReplicatedRecord};
 use crate::record_reader::HEAD_BYTES;
-use crate::segments::Segments;
+use crate::segments::{LONG_BLANK_BYTES, Segments};
 use crate::skipped_ranges::{self, SkippedRangeTally};
 
 /// The place of a group in the log. `end` is the first byte behind it. The group is durable once the durable mark
@@ -37,6 +37,14 @@ pub(crate) struct UndispatchedMessage {
     pub(crate) offset: QueueOffset,
     pub(crate) entry: QueueEntry,
     pub(crate) store_timestamp: UnixMillis,
+}
+
+/// Where the first group of an append goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AppendPlace {
+    End,
+    /// A blank ends the current segment, unless that is empty.
+    NextSegment,
 }
 
 /// What recovery found out for the next writes.
@@ -93,6 +101,7 @@ impl Appender {
     pub(crate) fn append<G: AsRef<[Message]>>(
         &self,
         groups: &[G],
+        place: AppendPlace,
         queues: &QueueTable,
         written: impl FnOnce(LogOffset),
     ) -> Result<Vec<AppendedRecordOffsets>, AppendError> {
@@ -102,13 +111,16 @@ impl Appender {
             batch.restamp(timestamp_after(end.last_timestamp, self.now()), groups, &*self.rules);
         }
         self.clean(&mut end)?;
-        let layout = self.lay_out(&batch, end.at);
+        let layout = self.lay_out(&batch, end.at, place);
         self.prepare(&layout)?;
         let appended = batch.assign(&layout);
         if let Err(error) = self.write(&batch.bytes, &layout) {
             batch.unassign();
             end.dirty = layout.end;
             return Err(error.into());
+        }
+        for (at, _) in layout.blanks.iter().filter(|(_, room)| u64::from(*room) >= LONG_BLANK_BYTES) {
+            self.segments.release(at + HEAD_BYTES);
         }
         crate::failpoints::torn_group(&self.segments, end.at, layout.end, &appended);
         end.at = layout.end;
@@ -174,12 +186,14 @@ impl Appender {
 
     /// Assigns each group to a segment. A group that does not fit together with a blank record goes whole into the next
     /// segment.
-    fn lay_out(&self, batch: &EncodedBatch, end: u64) -> BatchLayout {
+    fn lay_out(&self, batch: &EncodedBatch, end: u64, place: AppendPlace) -> BatchLayout {
         let mut layout = BatchLayout { runs: SmallVec::new(), blanks: SmallVec::new(), starts: Vec::new(), end };
         layout.starts.reserve(batch.groups.len());
         for group in &batch.groups {
             let room = self.segments.segment_bytes - layout.end % self.segments.segment_bytes;
-            let fits = group.bytes.len() as u64 + HEAD_BYTES <= room;
+            let ends_early =
+                place == AppendPlace::NextSegment && layout.starts.is_empty() && room < self.segments.segment_bytes;
+            let fits = !ends_early && group.bytes.len() as u64 + HEAD_BYTES <= room;
             if !fits {
                 layout.blanks.push((layout.end, room as u32));
                 layout.end += room;
@@ -212,16 +226,17 @@ impl Appender {
         Ok(())
     }
 
-    /// Writes `bytes` of another log, which lie in one segment and hold `records`. Calls `written` like
-    /// [`Self::append`].
+    /// Writes a range of another log, which lies in one segment and holds `records`. If it ends with a long blank,
+    /// `bytes` end with that blank's head. Calls `written` like [`Self::append`].
     pub(crate) fn receive(
         &self,
-        at: LogOffset,
+        log: Range<LogOffset>,
         bytes: &[u8],
         records: Vec<ReplicatedRecord>,
         queues: &QueueTable,
         written: impl FnOnce(LogOffset),
     ) -> Result<(), ReplicaAppendError> {
+        let at = log.start;
         let mut end = self.end.lock();
         if at.0 != end.at {
             return Err(ReplicaAppendError::Misplaced { at, end: LogOffset(end.at) });
@@ -233,6 +248,10 @@ impl Appender {
         if let Err(error) = self.segments.write(at.0, bytes) {
             receive::unassign(&pending);
             return Err(error.into());
+        }
+        if end.dirty < log.end.0 {
+            self.segments.release(end.dirty);
+            end.dirty = log.end.0;
         }
         end.at = end.dirty;
         // Store times go on from here if this store becomes the master's.

@@ -13,6 +13,7 @@ use crate::error::{DiskError, ReplicaAppendError};
 use crate::options::DispatchRules;
 use crate::queue::{ConsumeQueue, QueueEntry, QueueTable};
 use crate::record_reader::{HEAD_BYTES, LogByteSource, LogScanItem, step};
+use crate::segments::LONG_BLANK_BYTES;
 use crate::skipped_ranges::{self, SkippedRangeTally};
 
 /// A record that came with its offsets.
@@ -36,6 +37,14 @@ impl ReplicatedRecord {
     }
 }
 
+/// The whole groups at the front of a [`LogChunk`].
+struct WholeGroups {
+    end: LogOffset,
+    /// The end of the bytes to write. It lies before `end` if a long blank follows the groups.
+    written_end: LogOffset,
+    records: Vec<ReplicatedRecord>,
+}
+
 impl StoreCore {
     /// Writes the whole groups at the front of `bytes`, up to the end of their segment. Returns their length.
     pub(crate) fn receive(&self, at: LogOffset, bytes: &Bytes) -> Result<usize, ReplicaAppendError> {
@@ -43,17 +52,17 @@ impl StoreCore {
         if at != self.marks.written() {
             self.begin_at(at)?;
         }
-        let (end, records) = self.whole_groups(&LogChunk { at, bytes, segment_bytes: self.segments.segment_bytes })?;
-        let whole = &bytes[..(end.0 - at.0) as usize];
+        let chunk = LogChunk { at, bytes, segment_bytes: self.segments.segment_bytes };
+        let WholeGroups { end, written_end, records } = self.whole_groups(&chunk)?;
+        let whole = &bytes[..(written_end.0 - at.0) as usize];
         if !whole.is_empty() {
-            self.appender.receive(at, whole, records, &self.queues, |end| self.marks.set_written(end))?;
+            self.appender.receive(at..end, whole, records, &self.queues, |end| self.marks.set_written(end))?;
         }
-        Ok(whole.len())
+        Ok((end.0 - at.0) as usize)
     }
 
-    /// Returns the end and the records of the whole groups. Recovery would cut a part of a group, even an acknowledged
-    /// one.
-    fn whole_groups(&self, chunk: &LogChunk<'_>) -> Result<(LogOffset, Vec<ReplicatedRecord>), ReplicaAppendError> {
+    /// Leaves out a part of a group, because recovery would cut it, even an acknowledged one.
+    fn whole_groups(&self, chunk: &LogChunk<'_>) -> Result<WholeGroups, ReplicaAppendError> {
         let mut records = Vec::new();
         let (mut at, mut missing) = (chunk.at, 0);
         let (mut end, mut count) = (at, 0);
@@ -64,7 +73,10 @@ impl StoreCore {
                     at = at.plus(record.size.into());
                     records.extend(ReplicatedRecord::new(record, &self.queues, &*self.rules));
                 }
-                LogScanItem::Blank(next) => return Ok((next, records)),
+                LogScanItem::Blank(next) => {
+                    let written_end = if next.0 - at.0 >= LONG_BLANK_BYTES { at.plus(HEAD_BYTES) } else { next };
+                    return Ok(WholeGroups { end: next, written_end, records });
+                }
                 LogScanItem::Invalid(error) => return Err(ReplicaAppendError::Record(error)),
             }
             if missing == 0 {
@@ -72,7 +84,7 @@ impl StoreCore {
             }
         }
         records.truncate(count);
-        Ok((end, records))
+        Ok(WholeGroups { end, written_end: end, records })
     }
 }
 
@@ -91,6 +103,7 @@ impl LogChunk<'_> {
         let size = u64::from(u32::from_be_bytes(*size));
         let room = self.segment_bytes - at.0 % self.segment_bytes;
         let fits = match u32::from_be_bytes(*magic) {
+            MAGIC_BLANK if size == room && size >= LONG_BLANK_BYTES => return Ok(true),
             MAGIC_BLANK => size == room,
             MAGIC_V1 | MAGIC_V2 => size + HEAD_BYTES <= room,
             _ => return Ok(true),

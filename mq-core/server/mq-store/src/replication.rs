@@ -35,7 +35,8 @@ impl Store {
     /// segment.
     ///
     /// Writes the whole groups of records at the front of `bytes`, within one segment, and returns their length. Call
-    /// it again with the rest. After 0, more bytes are needed.
+    /// it again with the rest. After 0, more bytes are needed. The head of a blank of 8 MiB or more stands for all of
+    /// it, so the length may exceed that of `bytes`.
     pub fn receive(&self, at: LogOffset, bytes: &Bytes) -> Result<usize, ReplicaAppendError> {
         let taken = self.0.core.receive(at, bytes)?;
         self.0.written();

@@ -15,6 +15,9 @@ use crate::error::{AppendError, DiskError, DiskFull, IoResultPathExt, OpenError}
 pub(crate) const DIRECTORY: &str = "commitlog";
 /// Enough bytes to identify the end of a log.
 const TAIL_BYTES: u64 = 64 << 10;
+/// A blank of at least this length takes no disk space, and a follower needs only its head. A shorter one comes from a
+/// message that did not fit. It is copied whole, because Apache's may contain other bytes than zeros.
+pub(crate) const LONG_BLANK_BYTES: u64 = 8 << 20;
 
 pub(crate) struct Segment {
     pub(crate) base: u64,
@@ -278,6 +281,16 @@ impl Segments {
             at = end;
         }
         Ok(())
+    }
+
+    /// Returns the rest of a segment to the file system, from the end of a long blank's head. [`Self::cut`] reserves it
+    /// again.
+    pub(crate) fn release(&self, from: u64) {
+        let segment = self.get(from).expect("a written blank lies in a segment");
+        let within = from - segment.base;
+        if let Err(error) = segment.file.zero(within, self.segment_bytes - within, FileAllocationMode::Sparse) {
+            tracing::warn!(path = %segment.path, %error, "the unused end of a log file keeps its disk space");
+        }
     }
 
     /// Cuts the log at `end`: zeros the rest of the segment and removes later files. The last file goes first, so that

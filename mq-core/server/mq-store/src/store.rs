@@ -11,7 +11,7 @@ use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::record_view::RecordView;
 use parking_lot::Mutex;
 
-use crate::append::{AppendedRecordOffsets, Appender};
+use crate::append::{AppendPlace, AppendedRecordOffsets, Appender};
 use crate::backend::{Backend, DiskUsage, LockGuard};
 use crate::checksums::RANGE_BYTES;
 use crate::clock::Clock;
@@ -91,12 +91,28 @@ impl Store {
     /// contiguous in the log. A group is acknowledged once [`Store::high_watermark`] reaches its
     /// [`AppendedRecordOffsets::end`].
     pub fn append<G: AsRef<[Message]>>(&self, groups: &[G]) -> Result<Vec<AppendedRecordOffsets>, AppendError> {
+        self.append_at(groups, AppendPlace::End)
+    }
+
+    /// Ends the current file of the log with a blank, so that it can expire. `first` begins the next file, and its
+    /// store time is the [`OldestSegment::closed_at`] of the ended one. The files must be shorter than 2 GiB, because
+    /// Apache reads a blank's length as an `int`.
+    pub fn begin_next_file(&self, first: &Message) -> Result<(), AppendError> {
+        assert!(i32::try_from(self.segment_bytes()).is_ok(), "a blank can be as long as a file");
+        self.append_at(&[std::slice::from_ref(first)], AppendPlace::NextSegment).map(drop)
+    }
+
+    fn append_at<G: AsRef<[Message]>>(
+        &self,
+        groups: &[G],
+        place: AppendPlace,
+    ) -> Result<Vec<AppendedRecordOffsets>, AppendError> {
         let core = &self.0.core;
         core.check_open()?;
         if self.is_follower() {
             return Err(AppendError::IsFollower);
         }
-        let appended = core.appender.append(groups, &core.queues, |end| core.marks.set_written(end))?;
+        let appended = core.appender.append(groups, place, &core.queues, |end| core.marks.set_written(end))?;
         failpoints::hit("store-after-append", core);
         self.0.written();
         self.0.appended.get().inspect(|appended| appended());

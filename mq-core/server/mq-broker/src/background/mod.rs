@@ -8,6 +8,7 @@ pub(crate) mod deletions;
 pub(crate) mod disk_space;
 pub(crate) mod drain;
 pub(crate) mod expansion;
+pub(crate) mod file_roll;
 pub(crate) mod follower;
 pub(crate) mod housekeeping;
 pub(crate) mod lite;

@@ -1,12 +1,13 @@
 //! Control records carry what a master knows besides messages through the log, so that every replica of a group, and a
 //! restore from the archive, has it at the same offset. This folder knows the tables as JSON and bytes only.
 //!
-//! A master outside a group writes them only while the tier is on. Every master records deletions of topics, imports
-//! of timers, and the states of dead letters.
+//! A master outside a group writes them only while the tier is on. Every master records deletions of topics, imports of
+//! timers, the states of dead letters, and the opening of a file after one that has ended early.
 
 mod archive_rules;
 mod dead_letters;
 mod deletions;
+mod file_opening;
 mod imports;
 mod record;
 mod recorder;
@@ -15,6 +16,7 @@ mod replay;
 pub(crate) use archive_rules::ControlRecordRules;
 pub(crate) use dead_letters::{ClosedDeadLetters, DeadLetterRecord};
 pub(crate) use deletions::TopicDeletionTracker;
+pub(crate) use file_opening::{is_bookkeeping, open_next_file};
 pub(crate) use imports::TimerImportRecord;
 pub(crate) use record::{ControlRecord, RECORDS, ReplicatedTableName};
 pub(crate) use recorder::ControlRecorder;

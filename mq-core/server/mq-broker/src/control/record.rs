@@ -79,6 +79,8 @@ pub(crate) enum ControlRecord {
         epoch: Epoch,
         master: ReplicaId,
     },
+    /// The first record after a file that has ended early. Its store time gives that file its age.
+    FileOpened,
     /// Begins a snapshot: all tables, consumer offsets, ends of queues and counts of checks.
     SnapshotBegin,
     /// A part of a snapshot: the format of its writer's store. It keeps an older release from restoring the log.

@@ -103,6 +103,7 @@ impl ControlRecordReplayer {
     fn take(&mut self, at: LogOffset, record: ControlRecord, replayed: &mut ControlReplayBatch) {
         match record {
             ControlRecord::EpochOpened { .. }
+            | ControlRecord::FileOpened
             | ControlRecord::Format(_)
             | ControlRecord::TopicDeleted(..)
             | ControlRecord::TimersImported(_)

@@ -9,8 +9,8 @@ use tracing::error;
 
 use crate::background::registration;
 use crate::background::{
-    archive, checkback, cluster, dead_letters, deletions, drain, expansion, housekeeping, lite, rate_claims, rebalance,
-    recording, retention, retry_moves, revival, time_series, topic_retention, transactions,
+    archive, checkback, cluster, dead_letters, deletions, drain, expansion, file_roll, housekeeping, lite, rate_claims,
+    rebalance, recording, retention, retry_moves, revival, time_series, topic_retention, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -72,6 +72,7 @@ impl TaskGroup {
         let mut tasks = Self::until(CancellationToken::new(), broker);
         let notifiers = &broker.leader_state.notifiers;
         tasks.task("checkback", checkback::run);
+        tasks.task("rolling of the log's last file", file_roll::run);
         tasks.task("exchange of broker records", cluster::exchange_records);
         tasks.task("exchange of rate claims", rate_claims::run);
         tasks.task("pinning of topics", async |broker, stop| {

@@ -21,6 +21,7 @@ mod delays;
 mod drain;
 mod expansion;
 mod expired_queues;
+mod file_roll;
 mod full_disk;
 mod group;
 mod harness;

@@ -23,7 +23,7 @@ use super::wire::{
     ReplicationFrameHeader,
 };
 use super::{SlaveConnectionId, common_point};
-use crate::sender::read;
+use crate::sender::{check_skip, read};
 use crate::wire::{ReplicationConnectionError, read_within};
 
 pub(super) async fn serve(leader: Arc<Leader>, mut socket: Stream, peer: SocketAddr) {
@@ -110,15 +110,15 @@ async fn send(
     sent: &AtomicU64,
 ) -> Result<Infallible, ReplicationConnectionError> {
     let mut wakeup = leader.wakeup.subscribe();
-    let mut at = LogOffset(sent.load(Ordering::Relaxed));
     loop {
+        let mut at = LogOffset(sent.load(Ordering::Relaxed));
         wakeup.mark_unchanged();
         let (committed, round) = leader.marks();
         let bytes = read(&leader.store, at, leader.store.end()).await?;
         let (size, crc, log_start) = (bytes.len() as u32, crc32fast::hash(&bytes), leader.store.min_local());
         let head = ReplicationFrameHeader { at, size, committed, round, crc, log_start }.encode();
         at = at.plus(bytes.len() as u64);
-        sent.store(at.0, Ordering::Relaxed);
+        sent.fetch_max(at.0, Ordering::Relaxed);
         output.write_all_buf(&mut Buf::chain(&head[..], &bytes[..])).await?;
         if at == leader.store.end() {
             // The committed mark travels with the next frame. Without new bytes, that one is a heartbeat.
@@ -136,9 +136,10 @@ async fn receive_acks(
     let max_silence = leader.member.options.max_lag + HEARTBEAT_INTERVAL;
     loop {
         let Acknowledgement { durable, round } = read_within(max_silence, Acknowledgement::read(&mut input)).await?;
-        let sent = LogOffset(sent.load(Ordering::Relaxed));
-        if durable > sent {
-            return Err(ReplicationConnectionError::NeverSent { acknowledged: durable, sent });
+        let sent_end = LogOffset(sent.load(Ordering::Relaxed));
+        if durable > sent_end {
+            check_skip(&leader.store, sent_end, durable)?;
+            sent.fetch_max(durable.0, Ordering::Relaxed);
         }
         if !leader.decide(|set| set.on_ack(link, durable, round)) {
             return Err(ReplicationConnectionError::Replaced);

@@ -12,6 +12,7 @@ mod damage;
 mod durability;
 #[cfg(feature = "failpoints")]
 mod failpoints;
+mod file_roll;
 mod history;
 mod index;
 mod layout;

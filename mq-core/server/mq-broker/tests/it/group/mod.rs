@@ -7,6 +7,7 @@ mod catalog;
 mod directories;
 mod expiry;
 mod faults;
+mod file_roll;
 mod forwarding;
 mod handshake;
 mod log_start;

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod expiry;
+mod file_roll;
 mod log_start;
 mod promotion;
 mod responses;
