@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mq_protocol::ids::{QueueOffset, UnixMillis};
-use mq_protocol::record::Message;
+use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::{ByteString, topic};
 use mq_store::{AppendedRecordOffsets, Backend, Clock, ReadError, Store};
 use parking_lot::Mutex;
@@ -57,6 +57,11 @@ pub trait DelayedDeliveryPolicy: fmt::Debug + Send + Sync {
     /// Returns `message` as it is appended to its topic now. It gets another queue if its own was removed meanwhile.
     fn immediate(&self, message: Message) -> Message {
         message
+    }
+
+    /// Returns true if a waiting message is not delivered, because its topic was deleted after it was sent.
+    fn is_deleted(&self, _waiting: &StoredMessage) -> bool {
+        false
     }
 
     /// Returns true if the topic of `message` exists, and consumers no longer read its queue.

@@ -42,6 +42,7 @@ pub use coordinator::{
 pub use end::{EndError, EndRequest, EndResponse, TopicCheck, VerdictEffect};
 pub use engine::{CheckCount, CheckSettingsAndLimits, CheckTimingSettings, ParkedCopyState, TransactionCounters};
 pub use half::{CheckRequest, HalfError, HalfTransactionFields, followers, make_half};
+pub use moved_half::was_sent_before;
 pub use operator::{HalfSummary, OperatorError, Page, ParkedHalf, PendingHalf, PendingQuery, TransactionDetails};
 pub use outcomes::{COMMIT_SECONDS, TopicTransactionStats};
 pub use parked_actions::{ParkedActionError, ResumeResult};

@@ -11,6 +11,7 @@ use mq_protocol::topic;
 use mq_store::{ReadError, Store};
 
 use crate::end::EndRequest;
+use crate::parked_copy::half_in;
 use crate::recovery::half_at;
 use crate::types::HalfOffset;
 
@@ -23,10 +24,11 @@ struct HalfOrigin {
 }
 
 fn origin(half: &StoredMessage) -> Option<HalfOrigin> {
-    if half.message.topic != topic::HALF {
-        return None;
-    }
-    let mut fields = half.message.property(name::MOVED_FROM)?.split(' ');
+    if half.message.topic == topic::HALF { origin_in(&half.message) } else { None }
+}
+
+fn origin_in(message: &Message) -> Option<HalfOrigin> {
+    let mut fields = message.property(name::MOVED_FROM)?.split(' ');
     let stored_at = UnixMillis(fields.next()?.parse().ok()?);
     let first = LogOffset(fields.next()?.parse().ok()?);
     let previous = LogOffset(fields.next()?.parse().ok()?);
@@ -41,6 +43,16 @@ pub(crate) fn first_stored_at(half: &StoredMessage) -> UnixMillis {
 /// Returns where a half message was stored first. All its records have that in common.
 pub(crate) fn first_place(half: &StoredMessage) -> LogOffset {
     origin(half).map_or(half.log_offset, |origin| origin.first)
+}
+
+/// Returns true if a half message or a parked copy was sent before the log and the queue of half messages had these
+/// ends, even if its record was appended again since.
+#[must_use]
+pub fn was_sent_before(record: &StoredMessage, log_end: LogOffset, half_end: HalfOffset) -> bool {
+    let message = &record.message;
+    let source = Some(message.prepared_transaction_offset).filter(|at| *at > LogOffset::ZERO);
+    let places = [Some(record.log_offset), source, origin_in(message).map(|origin| origin.first)];
+    places.into_iter().flatten().any(|at| at < log_end) || half_in(message).is_some_and(|half| half < half_end)
 }
 
 /// Returns the new record of a half message. `None`: its properties have no room for its origin.

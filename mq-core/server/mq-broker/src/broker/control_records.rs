@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mq_protocol::body::DelayOffsetTable;
 use mq_protocol::ids::{Epoch, LogOffset};
+use mq_protocol::topic::is_retry_or_dead_letter;
 use mq_store::{AppendError, Clock};
 use serde::{Deserialize, Serialize};
 use txn_coordinator::{CheckCount, HalfOffset};
@@ -12,6 +13,7 @@ use txn_coordinator::{CheckCount, HalfOffset};
 use super::replica::GroupReplicaState;
 use super::{Broker, ReplicationState};
 use crate::control::{ControlRecord, ControlRecorder, ReplicatedTableName, TopicDeletionTracker, has_snapshot};
+use crate::delivery::deleted_copies::current_mark;
 use crate::delivery::schedule_progress;
 use crate::error::BrokerError;
 use crate::tables::audit::{AuditEntry, AuditLog};
@@ -88,8 +90,9 @@ impl Broker {
     pub(crate) fn forget_topic(&self, topic: &str) -> Result<(), BrokerError> {
         self.metadata.offsets.forget_topic(topic);
         self.metrics.stats.forget_topic(topic);
+        let mark = (!is_retry_or_dead_letter(topic)).then(|| current_mark(&self.log.store));
         // The messages are deleted even if the placement cannot be.
-        let placement_deleted = self.metadata.cluster.forget_topic(topic);
+        let placement_deleted = self.metadata.cluster.forget_topic(topic, mark);
         let Some(end) = TopicDeletionTracker::append(&self.log.store, topic, self.log.store_host, self.clock.now())?
         else {
             return placement_deleted;

@@ -16,6 +16,7 @@ use super::retention_state::{RetentionState, SharedRetentionClock};
 use super::topic_expiry::{ArchivedStoreTimes, TopicExpiryTable};
 use crate::config::FlushDiskType;
 use crate::control::TopicDeletionTracker;
+use crate::delivery::deleted_copies::DeletedCopyFilter;
 use crate::failure::StoreFailure;
 use crate::notifier::Notifier;
 
@@ -31,6 +32,7 @@ pub(crate) struct Log {
     pub(crate) retention: Mutex<RetentionState>,
     pub(crate) retention_clock: SharedRetentionClock,
     pub(crate) deletions: Arc<TopicDeletionTracker>,
+    pub(crate) deleted_copies: DeletedCopyFilter,
     pub(crate) topic_expiry: TopicExpiryTable,
     pub(crate) archived_times: ArcSwap<ArchivedStoreTimes>,
     pub(crate) scan_buffers: ScanBuffers,

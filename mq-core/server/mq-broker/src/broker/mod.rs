@@ -50,6 +50,7 @@ pub(crate) use self::readiness::STORE_IS_CLOSED;
 use crate::config::{BrokerConfig, ConfigError};
 use crate::control::{ControlRecorder, TopicDeletionTracker};
 use crate::delivery::delayed_retries::DelayedRetries;
+use crate::delivery::deleted_copies::{DeletedCopyFilter, current_mark};
 use crate::delivery::lite::LiteParents;
 use crate::delivery::placement::DelayedMessageRouter;
 use crate::delivery::pop::{self, GroupQueue, PopState};
@@ -189,11 +190,8 @@ impl Broker {
         let archive_files = ArchiveFiles::new(backend.clone());
         let archive = open_archive(&settings, &store, archive_files.clone(), &users.load(), &clock)?;
         let topics = Arc::new(TopicTable::open(&config, now).map_err(on_config)?);
-        let placement = Arc::new(DelayedMessageRouter {
-            topics: topics.clone(),
-            precision_ms: timer_options(&config).precision_ms,
-            window: RollWindow::new(settings::timer_window(&config, &config.live)),
-        });
+        let cluster = open_cluster(&config, &role, &store).map_err(on_config)?;
+        let placement = delayed_message_router(&config, topics.clone(), &cluster);
         let store_host = store_host(&config);
         let deletions = open_deletions(&store);
         let copied_topics =
@@ -239,6 +237,7 @@ impl Broker {
                 retention_clock: retention.clock.clone(),
                 retention: Mutex::new(retention),
                 deletions,
+                deleted_copies: DeletedCopyFilter(cluster.deletions.clone()),
                 topic_expiry: Arc::default(),
                 archived_times: Default::default(),
                 scan_buffers: Default::default(),
@@ -250,7 +249,7 @@ impl Broker {
                 groups,
                 offsets,
                 request_modes: MessageRequestModeTable::open(&config).map_err(on_config)?,
-                cluster: ClusterTable::open(&config).map_err(on_config)?,
+                cluster,
                 outboxes: KnownOutboxTable::open(&config.config_directory()),
                 users,
                 audit: AuditLog::new(&config.store_root),
@@ -385,6 +384,28 @@ impl Broker {
 /// Returns the highest offset that a group can have in a queue. That of a lite topic is an offset in the log.
 fn end_of(store: &Store, topic: &str, queue: QueueId) -> QueueOffset {
     if parse_lite_key(topic).is_some() { QueueOffset(store.end().0) } else { store.queue_end(topic, queue) }
+}
+
+fn open_cluster(config: &BrokerConfig, role: &RoleState, store: &Store) -> io::Result<ClusterTable> {
+    let cluster = ClusterTable::open(config)?;
+    // A slave's log may still grow up to its marks.
+    if role.master().is_some() {
+        cluster.clamp_deletions(current_mark(store)).map_err(io::Error::other)?;
+    }
+    Ok(cluster)
+}
+
+fn delayed_message_router(
+    config: &BrokerConfig,
+    topics: Arc<TopicTable>,
+    cluster: &ClusterTable,
+) -> Arc<DelayedMessageRouter> {
+    Arc::new(DelayedMessageRouter {
+        topics,
+        precision_ms: timer_options(config).precision_ms,
+        window: RollWindow::new(settings::timer_window(config, &config.live)),
+        deleted_copies: DeletedCopyFilter(cluster.deletions.clone()),
+    })
 }
 
 /// Applies the deletions in the log before anybody reads a queue. After an error, their background task retries.

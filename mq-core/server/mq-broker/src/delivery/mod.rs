@@ -2,6 +2,7 @@
 
 mod deadlines;
 pub(crate) mod delayed_retries;
+pub(crate) mod deleted_copies;
 pub(crate) mod lite;
 pub(crate) mod placement;
 pub(crate) mod pop;

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use mq_protocol::body::TopicConfig;
 use mq_protocol::ids::{QueueId, UnixMillis};
-use mq_protocol::record::Message;
+use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic;
 use txn_coordinator::DelayedDeliveryPolicy;
 
+use crate::delivery::deleted_copies::DeletedCopyFilter;
 use crate::delivery::timers::{RollWindow, waiting};
 use crate::tables::topics::TopicTable;
 
@@ -17,6 +18,7 @@ pub(crate) struct DelayedMessageRouter {
     /// The length of a timer slot.
     pub(crate) precision_ms: i64,
     pub(crate) window: RollWindow,
+    pub(crate) deleted_copies: DeletedCopyFilter,
 }
 
 impl DelayedDeliveryPolicy for DelayedMessageRouter {
@@ -34,6 +36,10 @@ impl DelayedDeliveryPolicy for DelayedMessageRouter {
             None => QueueId(0),
         };
         Message { queue_id, ..message }
+    }
+
+    fn is_deleted(&self, waiting: &StoredMessage) -> bool {
+        self.deleted_copies.hides(waiting)
     }
 
     fn is_queue_removed(&self, message: &Message) -> bool {

@@ -88,7 +88,7 @@ impl DelayScheduler {
 
     /// Finds the progress in its file and in the visible log.
     pub(crate) fn recover(&mut self) -> Result<(), ReadError> {
-        self.progress = self.file.recover(&self.store, &self.levels)?;
+        self.progress = self.file.recover(&self.store, &self.levels, &*self.placement)?;
         self.delivered.publish(&self.progress);
         Ok(())
     }
@@ -196,7 +196,9 @@ impl DelayScheduler {
             if !wait.is_zero() && !moves {
                 break Some(wait);
             }
-            if let Some(scheduled) = scheduled_at(&self.store, entry.log_offset)? {
+            if let Some(scheduled) = scheduled_at(&self.store, entry.log_offset)?
+                && !self.placement.is_deleted(&scheduled)
+            {
                 let since = scheduled.store_timestamp;
                 let copy = match real_message(scheduled) {
                     Some(real) if moves && real.properties.len() + TIMER_PROPERTIES_BYTES <= MAX_PROPERTIES_BYTES => {

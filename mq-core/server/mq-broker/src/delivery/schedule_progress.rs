@@ -17,6 +17,7 @@ use mq_store::{ReadError, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
+use txn_coordinator::DelayedDeliveryPolicy;
 
 use crate::config::delay_levels::DelayLevels;
 use crate::delivery::scheduled_messages::{corrected, identity, is_delivered_copy, scheduled_at};
@@ -101,7 +102,12 @@ impl DelayProgressFile {
     }
 
     /// Recovers the progress at a start, from the file and from the log after it.
-    pub(crate) fn recover(&mut self, store: &Store, levels: &DelayLevels) -> Result<DelayProgress, ReadError> {
+    pub(crate) fn recover(
+        &mut self,
+        store: &Store,
+        levels: &DelayLevels,
+        placement: &dyn DelayedDeliveryPolicy,
+    ) -> Result<DelayProgress, ReadError> {
         let saved = self.read();
         let mut progress = DelayProgress::default();
         for (level, _) in levels.queues() {
@@ -114,7 +120,7 @@ impl DelayProgressFile {
                 .queues()
                 .any(|(level, queue)| store.queue_bounds(topic::SCHEDULE, queue).max > progress.offset(level))
         {
-            skip_delivered(store, levels, from, &mut progress)?;
+            skip_delivered(store, levels, placement, from, &mut progress)?;
         }
         progress.delivered_up_to(store.end());
         self.save(&progress, store);
@@ -187,10 +193,11 @@ pub(crate) fn saved(config_directory: &Path) -> (DelayOffsetTable, Option<LogOff
 }
 
 /// Finds the copies in the log from `from` on, and skips the messages from which they were made. A level delivers in
-/// order, so these are its next messages.
+/// order, so these are its next messages. Those of deleted topics may lie between them without a copy.
 fn skip_delivered(
     store: &Store,
     levels: &DelayLevels,
+    placement: &dyn DelayedDeliveryPolicy,
     from: LogOffset,
     progress: &mut DelayProgress,
 ) -> Result<(), ReadError> {
@@ -207,16 +214,19 @@ fn skip_delivered(
     }
     let mut skipped = 0u64;
     for (level, queue_id) in levels.queues() {
-        while let Some(entry) = store.entry(topic::SCHEDULE, queue_id, progress.offset(level))? {
+        let mut next = progress.offset(level);
+        while let Some(entry) = store.entry(topic::SCHEDULE, queue_id, next)? {
+            next = next.plus(1);
             let Some(scheduled) = scheduled_at(store, entry.log_offset)? else {
-                progress.advance(level, progress.offset(level).plus(1));
+                progress.advance(level, next);
                 continue;
             };
             match identity(&scheduled.message).and_then(|identity| copies.get_mut(&identity)) {
                 Some(left) if *left > 0 => *left -= 1,
+                _ if placement.is_deleted(&scheduled) => continue,
                 _ => break,
             }
-            progress.advance(level, progress.offset(level).plus(1));
+            progress.advance(level, next);
             skipped += 1;
         }
     }

@@ -247,6 +247,7 @@ pub(super) fn with_authorized_message<T: Send + 'static>(
     after_read(broker, read_before_authorization(broker.log.message_at(at))?, move |broker, stored| {
         // A message that has expired while its consumer worked on it still gets its retry.
         let stored = stored.filter(|stored| matches!(operation, Operation::SendBack) || !broker.log.is_expired(stored));
+        let stored = stored.filter(|stored| !broker.log.deleted_copies.hides(stored));
         let stored = stored.ok_or_else(|| BrokerError::no_message_at(at))?;
         let topic = &*stored.message.topic;
         let target = group.as_deref().map_or(Target::Topic(topic), |group| Target::GroupAndTopic(group, topic));

@@ -200,7 +200,7 @@ pub(super) fn may_read_disk(log: &Log, read: &QueueReadRequest) -> Result<bool, 
     if !log.store.are_entries_verified(&read.topic, read.queue_id, read.from, read.wanted.messages) {
         return Ok(true);
     }
-    if !read.selector.reads_records() && read.conflict.is_none() {
+    if !read.selector.reads_records() && read.conflict.is_none() && !log.deleted_copies.applies_to(&read.topic) {
         return Ok(false);
     }
     let first = log.store.entry(&read.topic, read.queue_id, read.from)?;

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use mq_protocol::header::{QueryMessage, SearchOffset};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
+use mq_protocol::message_id::parse_offset_id;
 use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
 use mq_protocol::{ByteString, record, topic};
@@ -12,16 +13,15 @@ use mq_store::{BoundaryType, KeyQueryResult, QueryKeyKind, TimeWindow};
 use super::access::{read_before_authorization, with_authorized_message};
 use super::completion::{after_read, ready, when_read};
 use super::{Completion, Operation, PendingResult, Service};
-use crate::broker::{Broker, Target};
+use crate::broker::{Broker, Log, Target};
 use crate::control::RECORDS;
+use crate::delivery::deleted_copies::WAITING_TOPICS;
 use crate::error::BrokerError;
 use crate::peers::connection::Connection;
 
 /// `maxMsgsNumBatch` and `defaultQueryMaxNum`.
 const MAX_MESSAGES: i32 = 64;
 const MAX_PER_UNIQUE_KEY: i32 = 32;
-/// The system topics that store messages, such as half or delayed ones, until they are published to their `REAL_TOPIC`.
-const WAITING_TOPICS: [&str; 4] = [topic::HALF, topic::CHECK_MAX_TIME, topic::SCHEDULE, topic::TIMER];
 
 impl Service {
     pub fn max_offset(&self, from: &Connection, topic: &str, queue: QueueId) -> PendingResult<'_, QueueOffset> {
@@ -74,6 +74,13 @@ impl Service {
             let window = TimeWindow { from: header.begin_timestamp, to: header.end_timestamp };
             Ok(Completion::blocking(broker, move |broker| {
                 let read = broker.log.query(&header.topic, &header.key, kind, window, max);
+                let deleted_copies = broker.log.deleted_copies.clone();
+                let read = read.map(|read| {
+                    read.map(move |mut found: KeyQueryResult| {
+                        found.records.retain(|record| !deleted_copies.hides_record(record));
+                        found
+                    })
+                });
                 if !is_filtered {
                     return when_read(read?);
                 }
@@ -129,6 +136,12 @@ fn filter_by_real_topic(broker: &Broker, from: &Connection, records: Vec<Bytes>)
         }
     }
     Ok(allowed)
+}
+
+/// Returns true if the local record with this offset id belongs to a deleted topic. It may wait for the disk.
+pub(super) fn is_deleted_copy(log: &Log, offset_id: &str) -> bool {
+    let stored = parse_offset_id(offset_id).and_then(|(_, at)| log.local_message_at(at).ok()?);
+    stored.is_some_and(|stored| log.deleted_copies.hides(&stored))
 }
 
 /// Returns true if the log has control records that only nodes may read. A master decides as its port for slaves does,

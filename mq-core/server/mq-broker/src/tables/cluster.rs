@@ -1,5 +1,5 @@
-//! What this broker knows of its cluster, in `config/cluster.json`: the brokers, the placements of topics, and the
-//! progress of tasks that a new master continues. It calls no other server.
+//! What this broker knows of its cluster, in `config/cluster.json`: the brokers, the placements and deletions of
+//! topics, and the progress of tasks that a new master continues. It calls no other server.
 //!
 //! Every setter waits for the disk. A change is visible here before the replicas have it, so a caller waits for the
 //! log's commit before it tells another broker.
@@ -22,6 +22,7 @@ use crate::error::{BrokerError, ErrorKind};
 use crate::tables::config_file::ConfigSaveError;
 use crate::tables::durable_table::{DurableTable, ObservableTable, TableContents, as_json};
 use crate::tables::table_file::TableFile;
+use crate::tables::topic_deletions::{DeletionMark, DeletionMarks, SharedDeletionMarks};
 
 /// A topic has at most one placement, so this equals the maximum number of topics.
 const MAX_PLACEMENTS: usize = 100_000;
@@ -36,6 +37,8 @@ pub(crate) struct ClusterFile {
     placements: BTreeMap<String, Arc<KeyPlacement>>,
     catalog: Option<CatalogCursor>,
     progress: BTreeMap<String, Value>,
+    #[serde(skip_serializing_if = "DeletionMarks::is_empty")]
+    deletions: DeletionMarks,
 }
 
 impl ClusterFile {
@@ -91,6 +94,7 @@ pub(crate) struct ClusterTable {
     masters: Mutex<KnownMasters>,
     /// Sends read the view here, without a lock.
     view: ArcSwap<ClusterView>,
+    pub(crate) deletions: SharedDeletionMarks,
     /// True if [`Self::predecessor`] would return a broker. It is cached, because every pull and pop checks it.
     has_predecessor: AtomicBool,
     changes: watch::Sender<Arc<ClusterView>>,
@@ -111,6 +115,7 @@ impl ClusterTable {
             in_group: config.replication.in_group,
             masters: Mutex::default(),
             view: ArcSwap::default(),
+            deletions: Arc::default(),
             has_predecessor: AtomicBool::new(false),
             changes: watch::Sender::default(),
             node_changes: OnceLock::new(),
@@ -250,8 +255,20 @@ impl ClusterTable {
         })
     }
 
-    pub(crate) fn forget_topic(&self, topic: &str) -> Result<(), BrokerError> {
-        self.change(|file| Ok(file.placements.remove(topic).is_some()))
+    /// Removes the placement of a deleted topic, and keeps its `mark`.
+    pub(crate) fn forget_topic(&self, topic: &str, mark: Option<DeletionMark>) -> Result<(), BrokerError> {
+        self.change(|file| {
+            if let Some(mark) = mark {
+                file.deletions.insert(topic, mark);
+            }
+            Ok(file.placements.remove(topic).is_some() || mark.is_some())
+        })
+    }
+
+    /// Moves deletions back to the `end` of a master's log. They would otherwise apply to new messages, after a power
+    /// cut or a promotion that has lost the rest of the log.
+    pub(crate) fn clamp_deletions(&self, end: DeletionMark) -> Result<(), BrokerError> {
+        self.change(|file| Ok(file.deletions.clamp_to(end)))
     }
 
     /// Rejects a number of queues that would leave keys of the topic without their queue on this broker.
@@ -279,6 +296,7 @@ impl ClusterTable {
     fn publish(&self) {
         let masters = self.masters.lock();
         let file = self.file.current();
+        self.deletions.store(Arc::new(file.deletions.clone()));
         let mut view = ClusterView {
             brokers: file.brokers.clone(),
             masters: masters.addresses.clone(),

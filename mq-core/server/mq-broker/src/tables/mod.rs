@@ -15,5 +15,6 @@ pub(crate) mod offsets;
 pub(crate) mod outboxes;
 mod shared_map;
 pub(crate) mod table_file;
+pub(crate) mod topic_deletions;
 pub(crate) mod topics;
 pub(crate) mod users;

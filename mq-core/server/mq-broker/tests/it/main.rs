@@ -18,6 +18,7 @@ mod consumer_offsets;
 mod damage;
 mod dead_letters;
 mod delays;
+mod deleted_topics;
 mod drain;
 mod expansion;
 mod expired_queues;

@@ -8,7 +8,7 @@ use mq_protocol::record;
 
 use crate::harness::{BrokerEnv, Client, START, SendBuilder};
 
-fn query(topic: &str, key: &str, unique: Option<bool>) -> QueryMessage {
+pub(crate) fn query(topic: &str, key: &str, unique: Option<bool>) -> QueryMessage {
     QueryMessage {
         topic: topic.into(),
         key: key.into(),
@@ -20,7 +20,7 @@ fn query(topic: &str, key: &str, unique: Option<bool>) -> QueryMessage {
     }
 }
 
-async fn search(client: &mut Client, header: &QueryMessage) -> Command {
+pub(crate) async fn search(client: &mut Client, header: &QueryMessage) -> Command {
     client.call(Command::request_with(request::QUERY_MESSAGE, header)).await
 }
 

@@ -107,9 +107,12 @@ impl QueueReader {
     pub(crate) fn select(&mut self, log: &Log, read: QueueRead<'_>) -> Result<Option<PulledRecords>, BrokerError> {
         let QueueRead { topic, queue, from, limits, selector, conflict, hook } = read;
         let accepts = |tags_code| conflict.is_some() || selector.is_none_or(|selector| selector.may_match(tags_code));
-        let decide = |record: &[u8]| read.decide(record);
+        let may_hide = log.deleted_copies.applies_to(topic);
+        let decide = |record: &[u8]| {
+            if may_hide && log.deleted_copies.hides_record(record) { FilterDecision::Skip } else { read.decide(record) }
+        };
         let mut filter = PullFilter { entry: &accepts, record: None };
-        if conflict.is_some() || hook.is_some() || selector.is_some_and(MessageSelector::reads_records) {
+        if may_hide || conflict.is_some() || hook.is_some() || selector.is_some_and(MessageSelector::reads_records) {
             filter.record = Some(RecordFilter { decide: &decide, cold_below: log.cold_below() });
         }
         if let Some(pulled) = log.pull_local(topic, queue, from, limits, filter).map_err(|error| read.failure(error))? {

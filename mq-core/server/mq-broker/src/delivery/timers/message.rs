@@ -137,7 +137,7 @@ pub(super) fn deletable_as(message: &Message) -> Option<MessageFingerprint> {
 
 /// Returns the log offset of a message's first record, which orders it against recalls. `None`: the message was rolled
 /// without that offset, for example by Apache's broker.
-pub(super) fn first_offset(stored: &StoredMessage) -> Option<LogOffset> {
+pub(crate) fn first_offset(stored: &StoredMessage) -> Option<LogOffset> {
     if stored.message.property(name::TIMER_ROLL_TIMES).is_none() {
         return Some(stored.log_offset);
     }

@@ -36,7 +36,7 @@ use crate::stats::Stats;
 
 pub(crate) use driver::TimerDriver;
 pub(crate) use export::{ExportedTimer, TimerExportProgress};
-pub(crate) use message::{QUEUE, fits, imported, is_copy, recall, waiting};
+pub(crate) use message::{QUEUE, first_offset, fits, imported, is_copy, recall, waiting};
 pub(crate) use plan::{DeliveryTime, TimerAdmissionRules, TimerRejection};
 pub(crate) use window::RollWindow;
 

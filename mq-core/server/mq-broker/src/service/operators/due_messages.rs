@@ -23,6 +23,7 @@ use crate::delivery::timers::{SharedTimerIndex, UpcomingTimerSlot};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 use crate::service::completion::ready;
+use crate::service::queries::is_deleted_copy;
 use crate::service::{Operation, PendingResult, Service};
 
 /// Limit of the messages and of the topics in one response.
@@ -37,6 +38,7 @@ impl Service {
             if let Ok(timers) = broker.delivery.timers() {
                 add_timers(broker, timers, &mut due)?;
             }
+            due.next.retain(|message| !is_deleted_copy(&broker.log, &message.offset_id));
             due.next.sort_by_key(|message| message.due_at);
             due.next.truncate(MAX_LISTED);
             ready(due)

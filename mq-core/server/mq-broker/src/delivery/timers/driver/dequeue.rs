@@ -41,7 +41,7 @@ struct TimerFireBatch {
 impl TimerDriver {
     pub(super) fn deliver_late(&mut self, stored: &StoredMessage) -> Result<(), TimerDriverError> {
         let times = TimerCopyTimestamps { linked_at: None, now: self.clock.now() };
-        if self.was_rolled(stored, times) {
+        if self.was_rolled(stored, times) || self.placement.is_deleted(stored) {
             return Ok(());
         }
         match message::delivered(&stored.message, times) {
@@ -179,6 +179,9 @@ impl TimerDriver {
             error!(at = %entry.log_offset, "the record of a timer entry is another message; the entry is dropped");
             return Ok(TimerFireOutcome::Nothing);
         };
+        if self.placement.is_deleted(&stored) {
+            return Ok(TimerFireOutcome::Discarded { real_topic });
+        }
         let times = TimerCopyTimestamps { linked_at: Some(entry.written_at), now: self.now() };
         if entry.rolls {
             return Ok(TimerFireOutcome::Copy {

@@ -11,8 +11,8 @@ use std::time::Duration;
 use mq_auth::Principal;
 use mq_protocol::ByteString;
 use mq_protocol::body::{
-    TxnActionRequest, TxnActionResult, TxnDetails, TxnListQuery, TxnPage, TxnResumeAllRequest, TxnResumeAllResult,
-    TxnSelector, TxnVerdict,
+    HalfMessageRow, TxnActionRequest, TxnActionResult, TxnDetails, TxnListQuery, TxnPage, TxnResumeAllRequest,
+    TxnResumeAllResult, TxnSelector, TxnState, TxnVerdict,
 };
 use mq_protocol::ids::{LogOffset, QueueOffset};
 use mq_protocol::message_id::parse_offset_id;
@@ -30,6 +30,7 @@ use crate::error::{BrokerError, ErrorKind};
 use crate::peers::clients::Clients;
 use crate::peers::connection::Connection;
 use crate::service::completion::ready;
+use crate::service::queries::is_deleted_copy;
 use crate::service::{Operation, PendingResult, Service};
 pub(super) use repeat_audit::audit_repeat;
 use rows::{parked_row, quarantined_row, row};
@@ -43,7 +44,9 @@ impl Service {
     /// Returns a page of pending or parked half messages.
     pub fn list_transactions(&self, from: &Connection, query: TxnListQuery) -> PendingResult<'_, TxnPage> {
         self.run_blocking(from, Operation::DescribeTransactions, move |broker| {
-            ready(list(broker.log.store_host, &broker.transactions, query)?)
+            let mut page = list(broker.log.store_host, &broker.transactions, query)?;
+            page.rows.retain(|row| !is_hidden(&broker.log, row));
+            ready(page)
         })
     }
 
@@ -57,7 +60,12 @@ impl Service {
             if !shown.as_ref().is_ok_and(|shown| may_get(&shown.half.topic)) {
                 broker.authorize(&caller, Operation::DescribeTransactions.requirement(), [Target::Cluster])?;
             }
-            ready(shown?)
+            let shown = shown?;
+            if is_hidden(&broker.log, &shown.half) {
+                let reason = "that transaction has ended, and its topic was deleted";
+                return Err(BrokerError::new(ErrorKind::NotFound, reason));
+            }
+            ready(shown)
         })
     }
 
@@ -138,6 +146,13 @@ impl Service {
             ready(())
         })
     }
+}
+
+/// Returns true for an ended transaction of a deleted topic. One that waits for its verdict stays visible, because an
+/// operator may have to decide it.
+fn is_hidden(log: &Log, row: &HalfMessageRow) -> bool {
+    !matches!(row.state, TxnState::Open | TxnState::Parked)
+        && row.offset_id.as_deref().is_some_and(|id| is_deleted_copy(log, id))
 }
 
 fn list(store_host: SocketAddr, coordinator: &Coordinator, query: TxnListQuery) -> Result<TxnPage, BrokerError> {
