@@ -113,7 +113,25 @@ fn roll_if_due(broker: &Broker, file: LastFile) -> Result<LastFile, AppendError>
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
+    use mq_store::{ManualClock, MemoryBackend, StoreOptions};
+
     use super::*;
+    use crate::control::ControlRecorder;
+
+    #[test]
+    fn file_with_only_bookkeeping_has_no_message() {
+        let (now, host) = (UnixMillis(1), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let clock = Arc::new(ManualClock::at(now));
+        let options = StoreOptions { segment_bytes: 64 << 10, ..StoreOptions::default() };
+        let (store, _) = Store::open(Arc::new(MemoryBackend::default()), options, clock.clone()).unwrap();
+        open_next_file(&store, host, now).unwrap();
+        ControlRecorder::new(store.clone(), host, clock).snapshot(Vec::new(), Vec::new()).unwrap();
+        store.flush().unwrap();
+        let file = LastFile::default().updated(&store, now);
+        assert_eq!((file.searched_until, file.first_message_at), (store.end(), None));
+    }
 
     #[test]
     fn last_file_is_ended_as_the_table_says() {
