@@ -16,8 +16,11 @@ use serde::{Deserialize, Serialize};
 pub(crate) const MANIFESTS: &str = "branches";
 /// The log of one folder. With parts of 32 MiB, its listing has three pages.
 pub(crate) const FOLDER_BYTES: u64 = 64 << 30;
-/// The most log that an object may have, which limits what a decoder allocates.
-pub(crate) const MAX_OBJECT_LOG_BYTES: u64 = 512 << 20;
+/// The most log that an object may have, which limits what a decoder allocates. The last part of a file that has ended
+/// early has a blank of almost the file's length.
+pub(crate) const MAX_OBJECT_LOG_BYTES: u64 = 2 << 30;
+/// The highest nominal size of a part.
+pub(crate) const MAX_PART_BYTES: u64 = 256 << 20;
 
 /// A greater id is a newer branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -80,7 +80,7 @@ pub(crate) fn encode(
     let BlockPacker { mut encoder, mut directory, record_blocks, .. } = packer;
     directory.oldest = places.first().map_or(part.newest, |first| first.time);
     directory.record_bytes = places.last().map_or(0, |last| last.at + last.bytes);
-    directory.blank = encoder.section(&log[directory.record_bytes as usize..]);
+    directory.blank = encoder.section(without_zero_pages(&log[directory.record_bytes as usize..]));
     directory.positions = encoder.section(&encode_positions(&places, &record_blocks));
     let key_index = key_index.finish(&record_blocks);
     directory.key_index = encoder.section(&key_index);
@@ -88,6 +88,14 @@ pub(crate) fn encode(
     encoder.unsealed(directory::trailer(section));
     let (size, chunks) = encoder.finish();
     Ok(EncodedPart { size, chunks, directory, key_index })
+}
+
+/// Leaves out the pages of zeros at the end of a blank. A decoder begins with a log of zeros.
+fn without_zero_pages(mut blank: &[u8]) -> &[u8] {
+    while let Some(rest) = blank.strip_suffix(&[0u8; 4096]) {
+        blank = rest;
+    }
+    blank
 }
 
 struct BlockPacker<'p> {

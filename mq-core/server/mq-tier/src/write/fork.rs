@@ -13,7 +13,7 @@ use super::upload::UploadCursor;
 use crate::branch::{Manifest, Span};
 use crate::error::TierError;
 use crate::format::cut::PartLimits;
-use crate::format::object_keys::{BranchId, MAX_OBJECT_LOG_BYTES};
+use crate::format::object_keys::{BranchId, MAX_PART_BYTES};
 use crate::format::seal::random;
 use crate::options::ArchiveRole;
 
@@ -71,7 +71,7 @@ impl Writer {
             tracing::error!(%from, to = %start, "the archive has a gap: this range of the log is in no part or local file");
         }
         let limits = PartLimits {
-            bytes: context.options.part_bytes.clamp(1, MAX_OBJECT_LOG_BYTES / 2),
+            bytes: context.options.part_bytes.clamp(1, MAX_PART_BYTES),
             span_ms: i64::try_from(context.options.part_span.as_millis()).unwrap_or(i64::MAX).max(1),
         };
         let last = self.state.newest.max(context.known_branch());

@@ -243,3 +243,19 @@ fn calls_can_move_between_threads() {
     is_send((archive.plan_expiry(START, &|_| Duration::ZERO), archive.expire(LogOffset::ZERO)));
     is_send(async { Backup::open(archive.bucket().clone(), None).await?.verify().await });
 }
+
+#[tokio::test]
+#[ignore = "needs 2 GiB of memory"]
+async fn file_that_has_ended_early_is_archived_in_a_small_object() {
+    let objects = FaultyStore::new();
+    let node = Node::with(bucket(&objects), 600 << 20, 32 << 20);
+    node.send(0..2);
+    node.store.begin_next_file(&message("T", 0, "next", "x")).unwrap();
+    node.store.flush().unwrap();
+    node.archive.flush().await.unwrap();
+    let parts = keys(&objects, "/log/").await;
+    assert_eq!(range_of(&parts[0]), LogOffset::ZERO..LogOffset(600 << 20));
+    assert!(get(&objects, &parts[0]).await.len() < 4096);
+    let report = backup(&objects).await.verify().await.unwrap();
+    assert_eq!((report.errors, report.records), (vec![], 3));
+}
