@@ -33,6 +33,7 @@ pub mod recall;
 pub mod record;
 pub mod record_view;
 pub mod rejections;
+pub mod retention;
 pub mod sys_flag;
 pub mod throttle;
 pub mod topic;

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use mq_protocol::ids::{LogOffset, UnixMillis};
-use mq_protocol::properties::name;
+use mq_protocol::properties::{self, name};
 use mq_protocol::record::StoredMessage;
+use mq_protocol::record_view::RecordView;
 
 use crate::append::has_entry;
 use crate::core::StoreCore;
@@ -17,6 +18,16 @@ pub enum QueryKeyKind {
     Unique,
     /// The unique key, or any word of the message's keys.
     Any,
+}
+
+impl QueryKeyKind {
+    /// Returns true if the record has this key.
+    #[must_use]
+    pub fn matches(self, record: &RecordView<'_>, key: &str) -> bool {
+        let mut has_key = false;
+        record.each_key(|own| has_key |= own == key);
+        has_key && (self == Self::Any || properties::find(record.properties, name::UNIQ_KEY) == Some(key))
+    }
 }
 
 /// The newest messages of a key, in log order.
@@ -78,12 +89,14 @@ impl StoreCore {
             // A message with two equal keys is indexed twice.
             if found.last() != Some(&at)
                 && let Some(record) = self.read(at)?
-                && has_key(&record, topic, key, kind)
+                && record.message.topic == topic
                 && (window.from..=window.to).contains(&record.store_timestamp)
                 && !self.is_deleted(&record)
+                && let bytes = self.slice(at, record.size as usize)?
+                && RecordView::read(&bytes).is_ok_and(|view| kind.matches(&view, key))
             {
                 found.push(at);
-                records.push(self.slice(at, record.size as usize)?);
+                records.push(bytes);
             }
             Ok::<_, ReadError>(records.len() >= max)
         })?;
@@ -96,11 +109,4 @@ impl StoreCore {
         let message = &record.message;
         has_entry(message.sys_flag) && self.bounds(&message.topic, message.queue_id).min > record.queue_offset
     }
-}
-
-fn has_key(record: &StoredMessage, topic: &str, key: &str, kind: QueryKeyKind) -> bool {
-    let message = &record.message;
-    let is_unique = || message.property(name::UNIQ_KEY) == Some(key);
-    let is_word = || message.property(name::KEYS).is_some_and(|keys| keys.split(' ').any(|word| word == key));
-    message.topic == topic && (is_unique() || kind == QueryKeyKind::Any && is_word())
 }

@@ -1,6 +1,7 @@
 //! The archive of a running store. It passes each call to the writer or to the current view.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use crate::error::TierError;
 use crate::format::object_keys::BranchId;
-use crate::options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, LogRules};
+use crate::options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, LogRules, PartContents};
 use crate::read::{ArchiveView, KeyQuery, ReadAhead};
 use crate::remote::bucket::Bucket;
 use crate::remote::cache::CachedBucket;
@@ -225,6 +226,13 @@ impl Archive {
         let Some(view) = self.view()? else { return Ok(Vec::new()) };
         let query = KeyQuery { topic, key, kind, window, below, max };
         self.read(&view, || view.query(&query, &self.0.context.key_files).boxed()).await
+    }
+
+    /// Returns what the first part in this range of the log has. Nothing can be read from one that is damaged, so it
+    /// has no runs.
+    pub async fn part_contents(&self, log: Range<LogOffset>) -> Result<Option<PartContents>, TierError> {
+        let view = self.view()?.ok_or_else(|| self.bucket().not_ready())?;
+        view.part_contents(log).boxed().await
     }
 
     /// Returns the ends of all queues after the last part that has only records older than `time`.

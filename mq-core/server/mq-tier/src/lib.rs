@@ -34,7 +34,7 @@ pub use error::TierError;
 pub use format::seal::EncryptionKeys;
 #[cfg(feature = "testing")]
 pub use object_store;
-pub use options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, LogRules};
+pub use options::{ArchiveOptions, ArchiveRole, ArchiveStatus, ArchivedRecord, ArchivedRun, LogRules, PartContents};
 pub use remote::bucket::{Bucket, BucketStats};
 pub use remote::client::{BucketClient, RequestError};
 pub use remote::location::BucketLocation;

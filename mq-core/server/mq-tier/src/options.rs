@@ -1,9 +1,11 @@
 //! The plain types of the public interface.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mq_protocol::ids::{LogOffset, QueueOffset, UnixMillis};
+use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::record::StoredMessage;
 use mq_store::QueueEnd;
 
@@ -59,6 +61,24 @@ pub struct ArchivedRecord {
     pub store_timestamp: UnixMillis,
     /// The record as it was in the log.
     pub bytes: Bytes,
+}
+
+/// Consecutive records of a queue that one read returns.
+#[derive(Clone, Debug)]
+pub struct ArchivedRun {
+    pub topic: Arc<str>,
+    pub queue: QueueId,
+    pub offsets: Range<QueueOffset>,
+    /// Estimated from the size of their block.
+    pub bytes: u64,
+}
+
+/// The messages of a part, ascending in each queue.
+#[derive(Clone, Debug)]
+pub struct PartContents {
+    /// The end of the part's log.
+    pub end: LogOffset,
+    pub runs: Vec<ArchivedRun>,
 }
 
 #[derive(Clone, Debug, Default)]

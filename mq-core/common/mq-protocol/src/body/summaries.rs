@@ -169,12 +169,15 @@ pub struct GroupSummary {
     /// The dead letters that are neither resent nor dismissed.
     #[serde(skip_serializing_if = "is_default")]
     pub open_dead_letters: u64,
-    /// The unconsumed messages in files that have reached three quarters of `fileReservedTime`.
+    /// The unconsumed messages that are not kept for the group, and have reached three quarters of their retention.
     #[serde(skip_serializing_if = "is_default")]
     pub expiring: u64,
-    /// The open dead letters in such files.
+    /// The open dead letters of that kind.
     #[serde(skip_serializing_if = "is_default")]
     pub expiring_dead_letters: u64,
+    /// What the broker stores beyond the retention, because the group has not finished it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub held: Vec<crate::retention::HeldMessages>,
     /// True if the group has a rate or is paused.
     #[serde(skip_serializing_if = "is_default")]
     pub is_throttled: bool,

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
+use super::archive_expiry::free_until;
 use crate::broker::Broker;
 
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +53,7 @@ fn backoff(poll_interval: Duration, consecutive_failures: u32) -> Duration {
     poll_interval * 2u32.saturating_pow(consecutive_failures).min(MAX_BACKOFF_POLLS)
 }
 
-async fn keep_expiring(broker: &Broker, archive: &Archive, interval: Duration) -> Infallible {
+async fn keep_expiring(broker: &Arc<Broker>, archive: &Archive, interval: Duration) -> Infallible {
     let mut failures = FailureLog::new("expired objects cannot be deleted from the bucket");
     let mut scanned_at = None;
     loop {
@@ -68,19 +69,23 @@ async fn keep_expiring(broker: &Broker, archive: &Archive, interval: Duration) -
 
 /// Deletes what has expired. A deposed master may have old retention times, so each deletion follows a confirmation of
 /// leadership. `scanned_at` is the time of the last search for abandoned objects.
-async fn expire(broker: &Broker, archive: &Archive, scanned_at: &mut Option<UnixMillis>) -> Result<(), TierError> {
+async fn expire(broker: &Arc<Broker>, archive: &Archive, scanned_at: &mut Option<UnixMillis>) -> Result<(), TierError> {
     let default = broker.settings.live().archive_retention();
     let file_retention = broker.settings.live().file_reserved_time;
     let now = broker.log.retention_clock.now(&*broker.clock, file_retention);
     let retention = |topic: &str| broker.metadata.topics.reserve_time(topic).unwrap_or(default);
     let mut expired_until = None;
-    while let Some(end) = archive.plan_expiry(now, &retention).await?
-        && Some(end) > expired_until
+    while let Some(due) = archive.plan_expiry(now, &retention).await?
+        && Some(due) > expired_until
+        && let end = Box::pin(free_until(broker, archive, due)).await?
         && broker.confirm_leadership().await
     {
+        let start = archive.status().start;
         archive.expire(end).await?;
-        info!(%end, "expired messages are deleted from the archive");
-        expired_until = Some(end);
+        if end > start {
+            info!(%end, "expired messages are deleted from the archive");
+        }
+        expired_until = Some(due);
     }
     if scanned_at.is_none_or(|at| now.since(at) >= ABANDONED_SCAN_INTERVAL) && broker.confirm_leadership().await {
         *scanned_at = Some(now);

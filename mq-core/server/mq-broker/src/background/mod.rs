@@ -1,6 +1,8 @@
 //! Background loops, and other work on a whole broker.
 
 pub(crate) mod archive;
+mod archive_expiry;
+mod carry;
 pub(crate) mod checkback;
 pub(crate) mod cluster;
 pub(crate) mod dead_letters;
@@ -10,6 +12,7 @@ pub(crate) mod drain;
 pub(crate) mod expansion;
 pub(crate) mod file_roll;
 pub(crate) mod follower;
+mod holders;
 pub(crate) mod housekeeping;
 pub(crate) mod lite;
 mod metrics;

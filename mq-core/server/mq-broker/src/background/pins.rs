@@ -1,17 +1,16 @@
 //! Finds pins: records that are still needed and so keep their log file on disk, such as a timer that is due next week.
-//! With the tier on, a master appends them again, so that it and its slaves can remove archived files. The local log
+//! A master appends them again if they are few, so that it and its slaves can remove files that are due. The local log
 //! then still has all that a start, a new replica and a restore need.
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
 use mq_store::{ReadError, Store};
 
+use super::carry::{self, MIN_FREED_PER_COPIED_BYTE};
 use crate::broker::Broker;
+use crate::broker::needed::NeededMessages;
 use crate::delivery::scheduled_messages::first_at;
-use crate::limits::MAX_RENEWAL;
 
-/// Records are appended again only if that frees this many times their size. So they cannot keep the log growing.
-const MIN_FREED_PER_COPIED_BYTE: u64 = 4;
 /// The size of waiting records is estimated from so many of each queue.
 const SIZE_SAMPLES: u64 = 64;
 /// About how much larger than its original a copy is.
@@ -28,9 +27,11 @@ pub(super) enum PinKind {
     OpenHalves,
     ParkedHalves,
     PopCheckpoints,
-    PoppedMessages,
+    NeededMessages,
+    DeadLetterStates,
     Snapshot,
     Slave,
+    Master,
 }
 
 impl PinKind {
@@ -43,15 +44,18 @@ impl PinKind {
             Self::DelayLevels => "it has delayed messages or retries that are not delivered yet",
             Self::OpenHalves => "it has half messages without a verdict (`mq admin txn list`)",
             Self::ParkedHalves => "it has parked half messages (`mq admin txn list --parked`)",
-            Self::PopCheckpoints | Self::PoppedMessages => "it has pops that are not acknowledged yet",
+            Self::PopCheckpoints => "it has pops that are not acknowledged yet",
+            Self::NeededMessages => "it has messages that a consumer group has not finished (`mq admin group list`)",
+            Self::DeadLetterStates => "it records which dead letters are resent or dismissed",
             Self::Snapshot => "it has the last snapshot of the tables",
             Self::Slave => "a connected slave has not copied it yet",
+            Self::Master => "the master has not deleted it yet",
         }
     }
 
     /// Returns true if `cleanFileForciblyEnable` deletes the file all the same.
     pub(super) fn yields_to_force(self) -> bool {
-        matches!(self, Self::ParkedHalves | Self::Slave)
+        matches!(self, Self::ParkedHalves | Self::NeededMessages | Self::DeadLetterStates | Self::Slave | Self::Master)
     }
 }
 
@@ -62,8 +66,8 @@ pub(super) struct LogPin {
     pub(super) at: LogOffset,
 }
 
-/// Returns the pins, oldest first.
-pub(super) fn find(broker: &Broker) -> Result<Vec<LogPin>, ReadError> {
+/// Returns the pins, oldest first. It looks for `needed` messages only below `end`.
+pub(super) fn find(broker: &Broker, needed: &NeededMessages, end: LogOffset) -> Result<Vec<LogPin>, ReadError> {
     let store = &broker.log.store;
     let first_of = |queues: &[QueueTail<'_>]| {
         let mut first = None;
@@ -77,7 +81,9 @@ pub(super) fn find(broker: &Broker) -> Result<Vec<LogPin>, ReadError> {
     let mut found = vec![
         (PinKind::Timers, timers),
         (PinKind::SuspendedTimers, broker.delivery.first_suspended_timer()),
-        (PinKind::PoppedMessages, popped_from(broker, &queues_of(broker, PinKind::PopCheckpoints))?),
+        (PinKind::NeededMessages, carry::first_below(broker, needed, end)?),
+        (PinKind::DeadLetterStates, broker.dead_letters.needed_from(&broker.log)?),
+        (PinKind::Master, kept_by_master(broker)?),
         (PinKind::Snapshot, broker.replication.role.replica().map(|replica| replica.needed_from(store))),
         (PinKind::Slave, broker.replication.role.uncopied_from()),
     ];
@@ -116,42 +122,35 @@ fn queues_of(broker: &Broker, kind: PinKind) -> Vec<QueueTail<'_>> {
             let queues = (0..).take_while(|queue| broker.delivery.pops.is_revive_queue(*queue)).map(QueueId);
             queues.map(|queue| (pops, queue, done.get(&queue).map_or(QueueOffset::ZERO, |done| done.plus(1)))).collect()
         }
-        PinKind::Timers | PinKind::SuspendedTimers | PinKind::PoppedMessages | PinKind::Snapshot | PinKind::Slave => {
-            Vec::new()
-        }
+        PinKind::Timers
+        | PinKind::SuspendedTimers
+        | PinKind::NeededMessages
+        | PinKind::DeadLetterStates
+        | PinKind::Snapshot
+        | PinKind::Slave
+        | PinKind::Master => Vec::new(),
     }
 }
 
-/// Returns where the first popped message lies that may have to be delivered again. Pops of messages that had long
-/// expired do not count, or a consumer that stays behind would keep the log forever. `open` has the first unfinished
-/// record of each revive queue.
-fn popped_from(broker: &Broker, open: &[QueueTail<'_>]) -> Result<Option<LogOffset>, ReadError> {
-    let Some(oldest) = broker.log.store.oldest_segment()? else { return Ok(None) };
-    if broker.log.archive.as_ref().is_some_and(|archive| oldest.end <= archive.removable_until()) {
-        // They are delivered again from the archive.
-        return Ok(None);
-    }
-    let expires_at = oldest.closed_at.plus(broker.settings.live().file_reserved_time);
+/// Only a leader knows which messages are needed. So any other node keeps what its master keeps: every file, or with the
+/// tier on those from the first pack on, because the archive has all other messages.
+fn kept_by_master(broker: &Broker) -> Result<Option<LogOffset>, ReadError> {
     if broker.replication.leads() {
-        return broker.delivery.pops.needed_from(expires_at.plus(MAX_RENEWAL), &broker.metadata.offsets);
-    }
-    if expires_at > broker.clock.now() {
         return Ok(None);
     }
-    // A slave does not know which messages are in flight. It keeps the file for any pop that began before it was due.
-    for (topic, queue, offset) in open {
-        let record =
-            first_at(&broker.log.store, topic, *queue, *offset)?.and_then(|at| broker.log.store.read(at).ok()?);
-        if record.is_some_and(|record| record.store_timestamp < expires_at) {
-            return Ok(Some(oldest.base));
-        }
-    }
-    Ok(None)
+    let start = broker.replication.role.master_log_start().unwrap_or(LogOffset::ZERO);
+    if broker.log.archive.is_some() { broker.log.carried.first_pack_from(start) } else { Ok(Some(start)) }
 }
 
 /// Appends the records below `end` again, or asks their threads to. If they are too many, it tries those of the oldest
 /// pinned file. `room` is how many bytes the disk can take.
-pub(super) fn renew(broker: &Broker, pins: &[LogPin], end: LogOffset, room: u64) -> Result<(), RenewalError> {
+pub(super) fn renew(
+    broker: &Broker,
+    needed: &NeededMessages,
+    pins: &[LogPin],
+    end: LogOffset,
+    room: u64,
+) -> Result<(), RenewalError> {
     let store = &broker.log.store;
     let Some(start) = pins.first().map(|pin| file_of(store, pin.at)) else { return Ok(()) };
     // Files are removed oldest first, so copying records beyond an immovable pin would free nothing.
@@ -164,12 +163,12 @@ pub(super) fn renew(broker: &Broker, pins: &[LogPin], end: LogOffset, room: u64)
         let limit = room.min((end.0 - start.0) / MIN_FREED_PER_COPIED_BYTE);
         let mut bytes = 0;
         for pin in pins.iter().filter(|pin| pin.at < end) {
-            bytes += bytes_below(broker, pin.kind, end, limit)?;
+            bytes += bytes_below(broker, needed, pin.kind, end, limit)?;
         }
         if bytes <= limit {
             for pin in pins {
                 if pin.at < end {
-                    end = move_below(broker, pin.kind, end)?;
+                    end = move_below(broker, needed, *pin, end)?;
                 }
             }
             break;
@@ -178,26 +177,38 @@ pub(super) fn renew(broker: &Broker, pins: &[LogPin], end: LogOffset, room: u64)
     Ok(())
 }
 
-fn file_of(store: &Store, at: LogOffset) -> LogOffset {
+pub(super) fn file_of(store: &Store, at: LogOffset) -> LogOffset {
     LogOffset(at.0 - at.0 % store.segment_bytes())
 }
 
 fn can_move(broker: &Broker, kind: PinKind) -> bool {
     match kind {
-        PinKind::Timers | PinKind::OpenHalves | PinKind::ParkedHalves | PinKind::PopCheckpoints => true,
+        PinKind::Timers
+        | PinKind::OpenHalves
+        | PinKind::ParkedHalves
+        | PinKind::PopCheckpoints
+        | PinKind::NeededMessages
+        | PinKind::DeadLetterStates => true,
         PinKind::DelayLevels => broker.delivery.timers().is_ok(),
-        PinKind::SuspendedTimers
-        | PinKind::PoppedMessages
-        | PinKind::Snapshot
-        | PinKind::UnexportedTimers
-        | PinKind::Slave => false,
+        PinKind::SuspendedTimers | PinKind::Snapshot | PinKind::UnexportedTimers | PinKind::Slave | PinKind::Master => {
+            false
+        }
     }
 }
 
 /// Returns about how many bytes [`move_below`] would append. It may stop counting above `limit`.
-fn bytes_below(broker: &Broker, kind: PinKind, end: LogOffset, limit: u64) -> Result<u64, RenewalError> {
-    if kind == PinKind::Timers {
-        return Ok(broker.delivery.timers()?.roll_bytes(end, limit)?);
+fn bytes_below(
+    broker: &Broker,
+    needed: &NeededMessages,
+    kind: PinKind,
+    end: LogOffset,
+    limit: u64,
+) -> Result<u64, RenewalError> {
+    match kind {
+        PinKind::Timers => return Ok(broker.delivery.timers()?.roll_bytes(end, limit)?),
+        PinKind::NeededMessages => return Ok(carry::bytes_below(broker, needed, end, limit)?),
+        PinKind::DeadLetterStates => return Ok(broker.dead_letters.renewal_bytes()),
+        _ => {}
     }
     let store = &broker.log.store;
     let queues = queues_of(broker, kind);
@@ -215,11 +226,16 @@ fn bytes_below(broker: &Broker, kind: PinKind, end: LogOffset, limit: u64) -> Re
     Ok(records * (mean_record_bytes(store, &queues)? + COPY_OVERHEAD_BYTES))
 }
 
-/// Appends the records of this kind below `end` again, or asks their thread to. Returns the end of the freed files.
-fn move_below(broker: &Broker, kind: PinKind, end: LogOffset) -> Result<LogOffset, RenewalError> {
+/// Appends the records of a pin's kind below `end` again, or asks their thread to. Returns the end of the freed files.
+fn move_below(
+    broker: &Broker,
+    needed: &NeededMessages,
+    pin: LogPin,
+    end: LogOffset,
+) -> Result<LogOffset, RenewalError> {
     let store = &broker.log.store;
     let delivery = &broker.delivery;
-    match kind {
+    match pin.kind {
         PinKind::Timers => {
             delivery.timers()?.request_roll(end);
             broker.leader_state.notifiers.timers.notify();
@@ -240,11 +256,10 @@ fn move_below(broker: &Broker, kind: PinKind, end: LogOffset) -> Result<LogOffse
         }
         PinKind::ParkedHalves => _ = broker.transactions.renew_parked(end)?,
         PinKind::PopCheckpoints => delivery.pops.renew(end, &broker.metadata.offsets, broker.clock.now())?,
-        PinKind::SuspendedTimers
-        | PinKind::PoppedMessages
-        | PinKind::Snapshot
-        | PinKind::UnexportedTimers
-        | PinKind::Slave => {}
+        PinKind::NeededMessages => return Ok(carry::carry_below(broker, needed, file_of(store, pin.at)..end)?),
+        PinKind::DeadLetterStates => broker.dead_letter_writer().renew()?,
+        PinKind::SuspendedTimers | PinKind::Snapshot | PinKind::UnexportedTimers | PinKind::Slave | PinKind::Master => {
+        }
     }
     Ok(end)
 }

@@ -1,6 +1,7 @@
 //! Deletes the oldest messages: by age at certain hours, by age at any hour if the disk fills up, and younger ones if
 //! space runs out and `cleanFileForciblyEnable` is set. With the tier on, a file goes soon after it is archived, and
-//! only by force before that. [`decide`] makes the decision, and this file carries it out.
+//! only by force before that. A file with needed messages stays until they are finished or carried forward. [`decide`]
+//! makes the decision, and this file carries it out.
 
 mod decision;
 
@@ -10,15 +11,19 @@ use std::time::Duration;
 use decision::{KeepReason, RemovalReason, RetentionAction, RetentionInput, RetentionRules, assert_removable, decide};
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::topic;
-use mq_store::{OldestSegment, ReadError, Store};
+use mq_store::{OldestSegment, ReadError};
 use mq_tier::Archive;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use txn_coordinator::{Coordinator, HalfSummary};
 
-use super::{pins, unread};
+use super::carry::commit_log;
+use super::pins::PinKind;
+use super::{holders, pins, unread};
 use crate::broker::Broker;
+use crate::broker::holders::HolderReport;
+use crate::broker::needed::NeededMessages;
 use crate::broker::retention_state::RetentionState;
 use crate::error::BrokerError;
 
@@ -26,8 +31,9 @@ use crate::error::BrokerError;
 const MAX_LOGGED_HALF_MESSAGES: usize = 1_000;
 /// Limit of files in one round, so that changed settings apply soon.
 pub(crate) const MAX_REMOVED_FILES: usize = 10;
-/// How long a round waits for the commit of records that were appended again.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A parked half message gets a new number when it is appended again. This minimum age keeps the numbers stable while
+/// an operator uses them, even with a retention of 0.
+const MIN_PARKED_AGE: Duration = Duration::from_secs(3600);
 /// Even on a full disk, copies of pinned records may take 1/16 of a log file, which fits into the disk reserve.
 const RESERVE_FRACTION: u64 = 16;
 const NOT_ARCHIVED: &str = "it is not archived yet; `mq tier status` shows why";
@@ -66,17 +72,23 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     let store = &broker.log.store;
     let rules = read_rules(broker);
     let trusted_now = state.trusted_now(&*broker.clock, rules.reserved);
-    renew_pins(broker, &rules)?;
+    let leads = broker.replication.leads();
+    let needed = needed_messages(broker, leads)?;
+    let expired_until =
+        store.closed_until(if is_manual { broker.clock.now() } else { trusted_now }.minus(rules.reserved))?;
+    renew_pins(broker, &rules, &needed, expired_until, is_manual)?;
     let mut files = 0;
     let kept = loop {
         if files == MAX_REMOVED_FILES {
             break Ok(None);
         }
-        let Some(segment) = store.oldest_segment()? else { break Ok(None) };
-        let input = read_input(broker, segment, trusted_now, is_manual)?;
+        let Some(segment) = store.oldest_segment()?.filter(|oldest| oldest.end <= needed.until) else { break Ok(None) };
+        let input = read_input(broker, &needed, segment, trusted_now, is_manual)?;
+        if input.leads != leads {
+            break Ok(None);
+        }
         match decide(&rules, &input) {
-            RetentionAction::RenewParked(_) if renew_parked(broker, segment.end) => {}
-            RetentionAction::RenewParked(reason) | RetentionAction::Keep(reason) => break Ok(Some((segment, reason))),
+            RetentionAction::Keep(reason) => break Ok(Some((segment, reason))),
             RetentionAction::CommitAndRemove(_) if !commit_log(store) => break Ok(None),
             RetentionAction::CommitAndRemove(reason) | RetentionAction::Remove(reason) => {
                 assert_removable(&rules, &input);
@@ -94,9 +106,36 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     if files > 0 {
         unread::record_expired(broker);
         store.sweep()?;
+        broker.log.carried.catch_up()?;
     }
+    report_holders(broker, &rules, &needed, expired_until)?;
     let blocked_because = kept?.and_then(|(segment, reason)| report_kept(&mut state, segment.base, reason));
     Ok(LogCleanupResult { files, blocked_because })
+}
+
+/// A node that does not lead deletes only what its master has deleted, so it needs no message of its own accord.
+fn needed_messages(broker: &Broker, leads: bool) -> Result<NeededMessages, ReadError> {
+    if leads { broker.needed_messages() } else { Ok(NeededMessages::none()) }
+}
+
+/// Tells operators and producers which groups hold disk space.
+fn report_holders(
+    broker: &Broker,
+    rules: &RetentionRules,
+    needed: &NeededMessages,
+    expired_until: LogOffset,
+) -> Result<(), ReadError> {
+    let store = &broker.log.store;
+    let mut report = HolderReport { holders: holders::find(broker, needed, expired_until)?, shortage: None };
+    // The tier and force make room by themselves.
+    if rules.local_reserved.is_none() && !rules.forcibly {
+        let new_files = store.disk_usage()?.free_bytes().saturating_sub(rules.min_free_bytes) / rules.segment_bytes;
+        let room =
+            new_files.saturating_add(1).saturating_mul(rules.segment_bytes) - store.end().0 % rules.segment_bytes;
+        report.shortage = holders::ack_shortage(broker, needed, room);
+    }
+    broker.log.holders.store(Arc::new(report));
+    Ok(())
 }
 
 fn remove(broker: &Broker, input: &RetentionInput, reason: RemovalReason) -> Result<(), ReadError> {
@@ -141,37 +180,50 @@ fn report_kept(state: &mut RetentionState, file: LogOffset, reason: KeepReason) 
     }
 }
 
-/// Lets a master copy pinned records to the end of the log, so that the archived files that hold them can be removed.
-fn renew_pins(broker: &Broker, rules: &RetentionRules) -> Result<(), ReadError> {
+/// Lets a master copy pinned records to the end of the log, so that the due files that hold them can be removed.
+fn renew_pins(
+    broker: &Broker,
+    rules: &RetentionRules,
+    needed: &NeededMessages,
+    expired_until: LogOffset,
+    is_manual: bool,
+) -> Result<(), ReadError> {
     let store = &broker.log.store;
-    let (Some(archive), Some(local)) = (&broker.log.archive, rules.local_reserved) else { return Ok(()) };
+    let now = broker.clock.now();
     let usage = store.disk_usage()?;
-    let mut end = LogOffset(archive.removable_until().0 / store.segment_bytes() * store.segment_bytes());
-    let is_replica_full = broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full());
-    if !rules.needs_room(usage) && !is_replica_full {
-        end = end.min(store.closed_until(broker.clock.now().minus(local.min(rules.reserved)))?);
-    }
+    let mut end = match (&broker.log.archive, rules.local_reserved) {
+        (Some(archive), Some(local)) => {
+            let archived = pins::file_of(store, archive.removable_until());
+            let is_replica_full = broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full());
+            if rules.needs_room(usage) || is_replica_full {
+                archived
+            } else {
+                archived.min(store.closed_until(now.minus(local.min(rules.reserved)))?)
+            }
+        }
+        _ if rules.deletes_expired(local_hour(now), is_manual, usage) => expired_until,
+        _ => return Ok(()),
+    };
     if end <= store.min_local() || !broker.replication.leads() {
         return Ok(());
     }
+    let mut pins = pins::find(broker, needed, end)?;
+    if rules.local_reserved.is_none()
+        && let Some(parked) = pins.iter().find(|pin| pin.kind == PinKind::ParkedHalves)
+    {
+        end = end.min(store.closed_until(now.minus(MIN_PARKED_AGE))?.max(pins::file_of(store, parked.at)));
+    }
+    pins.retain(|pin| pin.at < end);
     let spare = usage.free_bytes().saturating_sub(rules.min_free_bytes).saturating_sub(rules.segment_bytes);
     let room = spare.max(rules.segment_bytes / RESERVE_FRACTION);
-    let mut pins = pins::find(broker)?;
-    pins.retain(|pin| pin.at < end);
     // Without replicas, each round would append the same records.
     if !pins.is_empty()
         && commit_log(store)
-        && let Err(error) = pins::renew(broker, &pins, end, room)
+        && let Err(error) = pins::renew(broker, needed, &pins, end, room)
     {
-        warn!(%error, "archived segment was not deleted: cannot copy its pending records to the end of the log");
+        warn!(%error, "a log file that is due was not deleted: cannot copy its needed records to the end of the log");
     }
     Ok(())
-}
-
-/// Returns true once all records so far are durable and committed.
-fn commit_log(store: &Store) -> bool {
-    let end = store.end();
-    store.flush().is_ok() && store.wait_for_high_watermark(end, COMMIT_TIMEOUT).is_ok()
 }
 
 /// Says why the oldest file is still on the disk of a broker with a tier. `None`: it is the only one.
@@ -182,7 +234,8 @@ pub(crate) fn oldest_file_reason(broker: &Broker) -> Result<Option<&'static str>
     if segment.end > archive.removable_until() {
         return Ok(Some("it is not archived yet"));
     }
-    let pin = pins::find(broker)?.into_iter().find(|pin| pin.at < segment.end);
+    let needed = needed_messages(broker, broker.replication.leads())?;
+    let pin = pins::find(broker, &needed, segment.end)?.into_iter().find(|pin| pin.at < segment.end);
     Ok(Some(pin.map_or("it waits for tieredStoreLocalReservedTime", |pin| pin.kind.reason())))
 }
 
@@ -205,11 +258,12 @@ fn read_rules(broker: &Broker) -> RetentionRules {
 
 fn read_input(
     broker: &Broker,
+    needed: &NeededMessages,
     segment: OldestSegment,
     trusted_now: UnixMillis,
     is_manual: bool,
 ) -> Result<RetentionInput, ReadError> {
-    let pins = pins::find(broker)?;
+    let pins = pins::find(broker, needed, segment.end)?;
     let wall = broker.clock.now();
     let usage = broker.log.store.disk_usage()?;
     let archived_until = broker.log.archive.as_ref().map_or(LogOffset::ZERO, Archive::removable_until);
@@ -237,14 +291,6 @@ fn log_lost_transactions(coordinator: &Coordinator, end: LogOffset) -> Result<()
         );
     }
     Ok(())
-}
-
-/// Appends the parked half messages of a file again, so that it can be deleted. Returns true if there were any.
-fn renew_parked(broker: &Broker, end: LogOffset) -> bool {
-    let renewed = broker.transactions.renew_parked(end).inspect_err(|error| {
-        warn!(%error, "parked half messages could not be appended again and keep their log file");
-    });
-    broker.log.store.flush().is_ok() && renewed.is_ok_and(|renewed| renewed > 0)
 }
 
 /// Deletes the messages of topics that do not exist any more. Returns the number of topics.

@@ -1,5 +1,6 @@
 //! Applies each topic's retention: it raises the first offsets of the topic's queues, and deletes nothing. The log and
-//! the archive interleave all topics, so the bytes go later, with their file or part.
+//! the archive interleave all topics, so the bytes go later, with their file or part. The archive's default retention
+//! stops at a queue's first needed message.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::unread;
+use crate::broker::needed::NeededMessages;
 use crate::broker::retention_state::warning_period;
 use crate::broker::topic_expiry::{ArchivedStoreTimes, TopicExpiry};
 use crate::broker::{Broker, Log};
@@ -51,7 +53,12 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
     let former = broker.log.topic_expiry.load_full();
     let mut table = HashMap::new();
     let mut outcome = Ok(());
-    for (retention, topics) in broker.run_blocking(topics_by_retention).await {
+    let by_retention = broker.run_blocking(topics_by_retention).await;
+    let needed = match broker.log.archive {
+        Some(_) => broker.run_blocking(Broker::needed_messages).await?,
+        None => NeededMessages::none(),
+    };
+    for (retention, topics) in by_retention {
         let now = broker.log.retention_clock.now(&*broker.clock, broker.settings.live().file_reserved_time);
         let mut found = [Vec::new(), Vec::new()];
         for (ends, age) in found.iter_mut().zip([retention, retention - warning_period(retention)]) {
@@ -61,8 +68,14 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
             }
         }
         let [expired, expiring] = found;
-        for (index, (name, _)) in topics.iter().enumerate() {
+        for (index, (name, queues)) in topics.iter().enumerate() {
             let mut expiry = next_expiry(former.get(name), retention, expired.get(index), expiring.get(index));
+            if broker.is_kept_topic(name) {
+                let first = |queue| Some((queue, needed.in_queue(name, queue)?.first()?.start));
+                let firsts = (0..*queues).map(QueueId).filter_map(first);
+                let held = firsts.filter(|(queue, first)| *first < expiry.past_retention(*queue)).collect();
+                expiry.needed_from = Some(held);
+            }
             if broker.log.archive.is_some() && broker.delivery.lite.get(name).is_some() {
                 match log_end_below(broker, name.clone(), expiry.expiring.clone()).await {
                     Ok(end) => expiry.lite_expiring = expiry.lite_expiring.max(end),
@@ -165,6 +178,7 @@ fn next_expiry(
     TopicExpiry {
         retention,
         expired: highest(expired, kept.map(|kept| &kept.expired)),
+        needed_from: None,
         expiring: highest(expiring, kept.map(|kept| &kept.expiring)),
         lite_expiring: kept.map_or(LogOffset::ZERO, |kept| kept.lite_expiring),
     }
@@ -208,7 +222,7 @@ fn archived_positions(broker: &Broker) -> Vec<((String, QueueId), QueueOffset)> 
             let queue = QueueId(queue);
             let consumed = QueueOffset(offset.saturating_sub(broker.popped_before_offset(group, topic, queue)));
             let consumed = consumed.max(broker.log.known_bounds(topic, queue).min);
-            if broker.log.is_archived(topic, queue, consumed) {
+            if broker.log.has_left_queue(topic, queue, consumed) {
                 positions.push(((topic.to_owned(), queue), consumed));
             }
         }

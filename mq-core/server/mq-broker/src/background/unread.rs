@@ -1,19 +1,21 @@
-//! Finds unread messages and open dead letters that expire, so that operators are warned before and after that. They
-//! expire with their topic's retention, or with their file unless it is archived.
+//! Finds unread messages and open dead letters that expire, so that operators are warned before and after that. They do
+//! if their topic has its own retention, if their group keeps nothing, or if a full disk deletes by force.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
+use mq_protocol::ids::LogOffset;
 use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic;
 use mq_store::DiskError;
 use tracing::{error, warn};
 
+use crate::broker::needed::UnfinishedRange;
 use crate::broker::retention_state::{LastUnreadScan, warning_period};
 use crate::broker::topic_expiry::TopicExpiry;
 use crate::broker::{Broker, Log};
+use crate::control::ALL_OFFSETS;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Limit of the log lines in one round. The metrics include all groups.
@@ -37,8 +39,8 @@ pub(crate) fn expiring_until(broker: &Broker) -> Result<LogOffset, DiskError> {
     broker.log.store.closed_until(broker.clock.now().minus(age))
 }
 
-/// Counts some of a queue's messages from a group's offset on.
-type CountFrom<'c> = &'c dyn Fn(&str, QueueId, QueueOffset) -> Result<u64, DiskError>;
+/// Counts some of the messages in a range.
+type CountIn<'c> = &'c dyn Fn(&UnfinishedRange) -> Result<u64, DiskError>;
 
 /// Returns a group's unread messages that expire soon, by topic. `end` is [`expiring_until`].
 pub(crate) fn expiring_in_group(
@@ -47,17 +49,23 @@ pub(crate) fn expiring_in_group(
     end: LogOffset,
 ) -> Result<Vec<UnreadMessageCount>, DiskError> {
     let log = &broker.log;
-    let mut unread = for_group(broker, group, &|topic, queue, consumed| {
-        let from = consumed.max(log.known_bounds(topic, queue).min);
-        let by_topic =
-            log.topic_expiry.load().get(topic).map_or(0, |expiry| expiry.expiring(queue).0.saturating_sub(from.0));
-        Ok(log.store.count_below(topic, queue, from, end)?.max(by_topic))
+    let keeps = broker.keeps_unfinished(group);
+    let mut unread = for_group(broker, group, &|range| {
+        if keeps && broker.is_kept_topic(&range.topic) { Ok(0) } else { count_expiring(log, range, end) }
     })?;
     if let Some(settings) = broker.metadata.lite_group(group) {
         let end = log.topic_expiry.load().get(&settings.parent).map_or(end, |expiry| expiry.lite_expiring.max(end));
         unread.extend(lite_in_group(broker, group, end));
     }
     Ok(unread)
+}
+
+fn count_expiring(log: &Log, range: &UnfinishedRange, end: LogOffset) -> Result<u64, DiskError> {
+    let UnfinishedRange { topic, queue, offsets } = range;
+    let from = offsets.start.max(log.known_bounds(topic, *queue).min);
+    let by_file = from.plus(log.store.count_below(topic, *queue, from, end)?);
+    let by_topic = log.topic_expiry.load().get(&**topic).map_or(from, |expiry| expiry.expiring(*queue));
+    Ok(by_file.max(by_topic).min(offsets.end).0.saturating_sub(from.0))
 }
 
 /// Returns a lite group's unread messages below `end`.
@@ -79,22 +87,18 @@ pub(super) fn lite_below(broker: &Broker, end: LogOffset) -> Vec<UnreadMessageCo
 }
 
 /// A slave reports no unread messages, because its master does.
-fn for_group(broker: &Broker, group: &str, count_from: CountFrom<'_>) -> Result<Vec<UnreadMessageCount>, DiskError> {
-    let mut unread = Vec::new();
+fn for_group(broker: &Broker, group: &str, count_in: CountIn<'_>) -> Result<Vec<UnreadMessageCount>, DiskError> {
     if broker.replication.is_slave() || topic::is_system_group(group) {
-        return Ok(unread);
+        return Ok(Vec::new());
     }
-    let subscribed = broker.topics_of(group).into_iter().map(|name| (group, name));
-    for (reader, name) in subscribed.chain([(topic::TOOLS_GROUP, topic::dead_letter_topic(group))]) {
-        let mut count = 0;
-        for queue in broker.read_queues(&name) {
-            count += count_from(&name, queue, broker.backlog(reader, &name, queue).committed)?;
-        }
-        if count > 0 {
-            unread.push(UnreadMessageCount { group: group.to_owned(), topic: name, count });
-        }
+    let mut counts: BTreeMap<_, u64> = BTreeMap::new();
+    for range in broker.unfinished(group) {
+        *counts.entry(range.topic.clone()).or_default() += count_in(&range)?;
     }
-    Ok(unread)
+    let unread = counts.into_iter().filter(|(_, count)| *count > 0);
+    Ok(unread
+        .map(|(topic, count)| UnreadMessageCount { group: group.to_owned(), topic: topic.to_string(), count })
+        .collect())
 }
 
 fn for_all_groups(
@@ -136,7 +140,8 @@ fn scan_if_due(broker: &Broker, last: &mut Option<LastUnreadScan>) -> Result<(),
         return Ok(());
     }
     let found = for_all_groups(broker, |group| expiring_in_group(broker, group, end))?;
-    *last = Some(LastUnreadScan { uptime, end, has_warned: !found.is_empty() });
+    let without_group = expiring_without_group(broker, end)?;
+    *last = Some(LastUnreadScan { uptime, end, has_warned: !found.is_empty() || !without_group.is_empty() });
     for UnreadMessageCount { group, topic, count } in found.into_iter().take(MAX_LOGGED) {
         let setting = match &broker.log.archive {
             _ if broker.metadata.topics.reserve_time(&topic).is_some() => "the topic's reserve.time",
@@ -153,7 +158,44 @@ fn scan_if_due(broker: &Broker, last: &mut Option<LastUnreadScan>) -> Result<(),
         };
         warn!(group, topic, count, "unread messages will be deleted soon: {remedy}, or raise {setting}");
     }
+    for (topic, count) in without_group.into_iter().take(MAX_LOGGED) {
+        warn!(
+            topic,
+            count,
+            "no consumer group reads a topic whose messages will be deleted soon: start its consumers, or confirm the \
+             loss with `mq admin topic update {topic} --retention`"
+        );
+    }
     Ok(())
+}
+
+/// Counts the messages that expire soon in the topics that no group reads, unless a topic has its own retention.
+fn expiring_without_group(broker: &Broker, end: LogOffset) -> Result<Vec<(String, u64)>, DiskError> {
+    let Broker { log, metadata, settings, .. } = broker;
+    let mut found = Vec::new();
+    if broker.replication.is_slave() {
+        return Ok(found);
+    }
+    let groups = metadata.groups.names().into_iter().filter(|group| !topic::is_system_group(group));
+    let read: HashSet<String> = groups.flat_map(|group| metadata.offsets.topics_of(&group)).collect();
+    for topic in log.store.topics() {
+        let is_internal = topic::is_internal(&topic, &settings.config.cluster_name, &settings.config.broker_name);
+        if is_internal
+            || read.contains(&*topic)
+            || !broker.is_kept_topic(&topic)
+            || broker.delivery.lite.get(&topic).is_some()
+        {
+            continue;
+        }
+        let mut count = 0;
+        for queue in broker.read_queues(&topic) {
+            count += count_expiring(log, &UnfinishedRange { topic: topic.clone(), queue, offsets: ALL_OFFSETS }, end)?;
+        }
+        if count > 0 {
+            found.push((topic.to_string(), count));
+        }
+    }
+    Ok(found)
 }
 
 /// A scan that found nothing is repeated as soon as another file is about to expire, because the [`warning_period`] may
@@ -162,14 +204,17 @@ fn is_scan_due(last: Option<LastUnreadScan>, uptime: Duration, end: LogOffset) -
     last.is_none_or(|last| uptime >= last.uptime + WARNING_INTERVAL || (!last.has_warned && end > last.end))
 }
 
-/// Counts and logs the unread messages of the files that were just removed, unless they are archived. Call it before
-/// [`mq_store::Store::sweep`].
+/// Counts and logs the unread messages of the files that were just removed, unless they are archived or carried. Call it
+/// before [`mq_store::Store::sweep`].
 pub(super) fn record_expired(broker: &Broker) {
     let log = &broker.log;
-    record(broker, &|topic, queue, consumed| {
-        let archived = log.archive.as_ref().and_then(|archive| archive.queue_bounds(topic, queue).ok()?);
-        let from = archived.map_or(consumed, |archived| archived.max.max(consumed));
-        log.store.count_below(topic, queue, from.max(log.known_bounds(topic, queue).min), log.store.min_local())
+    record(broker, &|UnfinishedRange { topic, queue, offsets }| {
+        let archived = log.archive.as_ref().and_then(|archive| archive.queue_bounds(topic, *queue).ok()?);
+        let from = offsets.start.max(log.first_local_offset(topic, *queue));
+        let from = archived.map_or(from, |archived| archived.max.max(from));
+        let end = offsets.end.min(from.plus(log.store.count_below(topic, *queue, from, log.store.min_local())?));
+        let carried = log.carried.ranges(topic, *queue, from..end).into_iter();
+        Ok(end.0.saturating_sub(from.0) - carried.map(|(offsets, _)| offsets.end.0 - offsets.start.0).sum::<u64>())
     });
 }
 
@@ -177,7 +222,8 @@ pub(super) fn record_expired(broker: &Broker) {
 pub(super) fn record_expired_by_topic(broker: &Broker, next: &HashMap<String, TopicExpiry>) {
     let log = &broker.log;
     let former = log.topic_expiry.load_full();
-    record(broker, &|topic, queue, consumed| {
+    record(broker, &|range| {
+        let (topic, queue, offsets) = (&*range.topic, range.queue, &range.offsets);
         let Some(expiry) = next.get(topic) else { return Ok(0) };
         // The archive may have deleted messages since the last round, and nobody has counted them.
         let counted = match former.get(topic) {
@@ -186,12 +232,12 @@ pub(super) fn record_expired_by_topic(broker: &Broker, next: &HashMap<String, To
             }
             _ => log.known_bounds(topic, queue).min,
         };
-        Ok(expiry.expired(queue).0.saturating_sub(counted.max(consumed).0))
+        Ok(expiry.expired(queue).min(offsets.end).0.saturating_sub(counted.max(offsets.start).0))
     });
 }
 
-fn record(broker: &Broker, count_from: CountFrom<'_>) {
-    let found = for_all_groups(broker, |group| for_group(broker, group, count_from));
+fn record(broker: &Broker, count_in: CountIn<'_>) {
+    let found = for_all_groups(broker, |group| for_group(broker, group, count_in));
     let unread = found.inspect_err(|error| warn!(%error, "unread messages could not be counted")).unwrap_or_default();
     record_deleted(broker, unread);
 }

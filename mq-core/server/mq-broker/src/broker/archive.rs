@@ -114,7 +114,7 @@ impl Broker {
 
 impl Log {
     /// Converts the rejection of a send. If the disk is full and the archive keeps its oldest file, it adds the cause.
-    pub(crate) fn send_rejection(&self, error: AppendError) -> BrokerError {
+    pub(super) fn send_rejection(&self, error: AppendError) -> BrokerError {
         let is_full = matches!(error, AppendError::ReserveReached { .. } | AppendError::ReplicasFull);
         let rejection = BrokerError::from(error);
         let oldest_end = self.store.min_local().plus(self.store.segment_bytes());

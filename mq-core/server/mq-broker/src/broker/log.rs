@@ -1,5 +1,6 @@
 //! The commit log: the store, its high watermark, and what waits for the watermark.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -11,11 +12,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::archive_files::ArchiveFiles;
+use super::holders::HolderReport;
 use super::reader::ScanBuffers;
 use super::retention_state::{RetentionState, SharedRetentionClock};
 use super::topic_expiry::{ArchivedStoreTimes, TopicExpiryTable};
 use crate::config::FlushDiskType;
-use crate::control::TopicDeletionTracker;
+use crate::control::{CarriedMessages, TopicDeletionTracker};
 use crate::delivery::deleted_copies::DeletedCopyFilter;
 use crate::failure::StoreFailure;
 use crate::notifier::Notifier;
@@ -33,6 +35,8 @@ pub(crate) struct Log {
     pub(crate) retention_clock: SharedRetentionClock,
     pub(crate) deletions: Arc<TopicDeletionTracker>,
     pub(crate) deleted_copies: DeletedCopyFilter,
+    pub(crate) carried: Arc<CarriedMessages>,
+    pub(crate) holders: ArcSwap<HolderReport>,
     pub(crate) topic_expiry: TopicExpiryTable,
     pub(crate) archived_times: ArcSwap<ArchivedStoreTimes>,
     pub(crate) scan_buffers: ScanBuffers,
@@ -61,6 +65,14 @@ impl DurabilityState {
 }
 
 impl Log {
+    /// Shows the messages that the archive's default retention has hidden, until its next round. A slave may have hidden
+    /// them before it knew the groups that need them.
+    pub(super) fn forget_default_expiry(&self) {
+        let mut table = HashMap::clone(&self.topic_expiry.load());
+        table.retain(|_, expiry| expiry.needed_from.is_none());
+        self.topic_expiry.store(Arc::new(table));
+    }
+
     /// Requests a sync now, for something that cannot wait for the next asynchronous flush.
     pub(crate) fn request_flush(&self) {
         if !self.durability.responses_wait {

@@ -10,10 +10,12 @@ mod delivery_hook;
 pub(crate) mod drain_state;
 mod errors;
 mod group_progress;
+pub(crate) mod holders;
 mod leader_state;
 mod lite;
 mod live;
 mod log;
+pub(crate) mod needed;
 mod parts;
 mod reader;
 mod readiness;
@@ -48,7 +50,7 @@ use txn_coordinator::Coordinator;
 
 pub(crate) use self::readiness::STORE_IS_CLOSED;
 use crate::config::{BrokerConfig, ConfigError};
-use crate::control::{ControlRecorder, TopicDeletionTracker};
+use crate::control::{CarriedMessages, ControlRecorder, TopicDeletionTracker};
 use crate::delivery::delayed_retries::DelayedRetries;
 use crate::delivery::deleted_copies::{DeletedCopyFilter, current_mark};
 use crate::delivery::lite::LiteParents;
@@ -230,6 +232,8 @@ impl Broker {
             clock,
             log: Log {
                 durability: DurabilityState::new(&store, config.flush_disk_type),
+                carried: CarriedMessages::open(store.clone(), deletions.clone())?,
+                holders: Default::default(),
                 store,
                 archive,
                 archive_files,
@@ -308,6 +312,8 @@ impl Broker {
     /// Reads the part of the log that was not committed at the start. It may wait for the disk.
     pub(crate) fn read_rest_of_log(&self) -> Result<(), ReadError> {
         self.log.deletions.apply(&self.log.store)?;
+        self.log.carried.catch_up()?;
+        self.log.forget_default_expiry();
         self.lead_dead_letters()?;
         self.transactions.lead()?;
         self.delivery.pops.catch_up(&self.metadata.offsets)?;

@@ -8,12 +8,14 @@ use arc_swap::ArcSwap;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 
 /// One topic's expiry. The lists are indexed by queue.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TopicExpiry {
     /// The retention for which the offsets hold.
     pub(crate) retention: Duration,
-    /// Messages below these offsets have expired, although the log or the archive may still have them.
+    /// The retention of the messages below these offsets is over, although the log or the archive may still have them.
     pub(crate) expired: Vec<QueueOffset>,
+    /// The first needed offset of each queue that has one. `None`: the retention is the topic's own, which keeps nothing.
+    pub(crate) needed_from: Option<BTreeMap<QueueId, QueueOffset>>,
     /// Messages below these offsets expire soon.
     pub(crate) expiring: Vec<QueueOffset>,
     /// The messages of its lite topics below this place in the log expire soon.
@@ -21,7 +23,13 @@ pub(crate) struct TopicExpiry {
 }
 
 impl TopicExpiry {
+    /// Returns the offset below which readers find no message.
     pub(crate) fn expired(&self, queue: QueueId) -> QueueOffset {
+        let needed_from = self.needed_from.as_ref().and_then(|needed| needed.get(&queue));
+        needed_from.map_or(self.past_retention(queue), |first| self.past_retention(queue).min(*first))
+    }
+
+    pub(crate) fn past_retention(&self, queue: QueueId) -> QueueOffset {
         self.expired.get(queue.0 as usize).copied().unwrap_or_default()
     }
 

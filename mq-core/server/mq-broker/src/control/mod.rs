@@ -5,6 +5,7 @@
 //! timers, the states of dead letters, and the opening of a file after one that has ended early.
 
 mod archive_rules;
+mod carried;
 mod dead_letters;
 mod deletions;
 mod file_opening;
@@ -14,6 +15,7 @@ mod recorder;
 mod replay;
 
 pub(crate) use archive_rules::ControlRecordRules;
+pub(crate) use carried::{ALL_OFFSETS, CarriedMessages, CarriedRecord, PackingError, QueueRecords, split_records};
 pub(crate) use dead_letters::{ClosedDeadLetters, DeadLetterRecord};
 pub(crate) use deletions::TopicDeletionTracker;
 pub(crate) use file_opening::{is_bookkeeping, open_next_file};

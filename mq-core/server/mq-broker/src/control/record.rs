@@ -9,6 +9,8 @@
 //! queue 3   flag 1   JSON of Record::Deleted; every master writes these
 //! queue 4   flag 1   JSON of Record::TimersImported; its timers follow it in the log
 //! queue 5   flag 1   JSON of Record::DeadLetters; the copies of a resend follow it in the log
+//! queue 6   flag 4   a pack: carried records of one queue, unchanged
+//! queue 7   flag 1   JSON of Record::PackList; its packs precede it in the log
 //! ```
 //!
 //! A new kind of record, or a new table, needs a new version of the group's protocol (`mq-replica/src/group/wire.rs`),
@@ -24,6 +26,7 @@ use mq_store::{QueueEnd, ReadError, Store};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::carried::PackSummary;
 use super::dead_letters::DeadLetterRecord;
 use super::imports::TimerImportRecord;
 
@@ -33,10 +36,13 @@ pub(super) const AUDIT: QueueId = QueueId(2);
 pub(super) const DELETIONS: QueueId = QueueId(3);
 pub(super) const IMPORTS: QueueId = QueueId(4);
 pub(super) const DEAD_LETTERS: QueueId = QueueId(5);
+pub(super) const PACKS: QueueId = QueueId(6);
+pub(super) const PACK_LISTS: QueueId = QueueId(7);
 
 const JSON: i32 = 1;
 const OFFSET_CHANGES: i32 = 2;
 const ALL_OFFSETS: i32 = 3;
+const PACK: i32 = 4;
 
 /// The tables that are recorded as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -105,6 +111,7 @@ pub(crate) enum ControlRecord {
     TopicDeleted(String, Vec<QueueEnd>),
     TimersImported(TimerImportRecord),
     DeadLetters(DeadLetterRecord),
+    PackList(Vec<PackSummary>),
     /// A line of the audit file of this replica.
     Audit(ReplicaId, Value),
     /// A `Table` that is JSON already. It is read as a `Table`.
@@ -114,6 +121,8 @@ pub(crate) enum ControlRecord {
     OffsetChanges(Bytes),
     #[serde(skip)]
     AllOffsets(Bytes),
+    #[serde(skip)]
+    Pack(Bytes),
 }
 
 impl ControlRecord {
@@ -121,6 +130,7 @@ impl ControlRecord {
         let (flag, body) = match self {
             Self::OffsetChanges(bytes) => (OFFSET_CHANGES, bytes.clone()),
             Self::AllOffsets(bytes) => (ALL_OFFSETS, bytes.clone()),
+            Self::Pack(bytes) => (PACK, bytes.clone()),
             Self::SerializedTable(name, table) => {
                 let name = body::to_json(name);
                 let parts: [&[u8]; 5] = [br#"{"table":["#, &name, b",", table, b"]}"];
@@ -152,6 +162,7 @@ impl ControlRecord {
             },
             OFFSET_CHANGES => Ok(Self::OffsetChanges(message.body.clone())),
             ALL_OFFSETS => Ok(Self::AllOffsets(message.body.clone())),
+            PACK => Ok(Self::Pack(message.body.clone())),
             flag => Err(format!("unknown flag {flag}")),
         }
     }

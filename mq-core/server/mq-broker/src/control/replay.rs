@@ -108,6 +108,8 @@ impl ControlRecordReplayer {
             | ControlRecord::TopicDeleted(..)
             | ControlRecord::TimersImported(_)
             | ControlRecord::DeadLetters(_)
+            | ControlRecord::Pack(_)
+            | ControlRecord::PackList(_)
             | ControlRecord::SerializedTable(..) => {}
             ControlRecord::SnapshotBegin => self.all_offsets = Some(Vec::new()),
             ControlRecord::AllOffsets(part) => self.all_offsets.iter_mut().for_each(|parts| parts.push(part.clone())),

@@ -9,7 +9,7 @@ use mq_protocol::ByteString;
 use mq_protocol::body::{TopicConfig, perm};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::record::Message;
-use mq_store::{AppendPriority, AppendedRecordOffsets};
+use mq_store::AppendedRecordOffsets;
 use smallvec::SmallVec;
 use txn_coordinator::{ClientId, Coordinator, HalfTransactionFields, StoredHalf};
 
@@ -285,9 +285,8 @@ impl<R> AppendBatch<R> {
         let sends = self.entries.iter().filter(|entry| entry.prepared.is_send());
         let bytes: usize = sends.flat_map(|entry| entry.prepared.messages.as_ref()).map(Message::record_bytes).sum();
         if bytes > 0
-            && let Err(error) = log.store.check_reserve(AppendPriority::Send, bytes)
+            && let Err(rejection) = log.check_room(bytes)
         {
-            let rejection = log.send_rejection(error);
             for entry in self.entries.extract_if(.., |entry| entry.prepared.is_send()) {
                 each(entry.request, AppendResult::rejected(&rejection));
             }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use mq_process::run_blocking;
 use mq_protocol::ids::LogOffset;
-use mq_protocol::properties::{self, name};
 use mq_store::{QueryKeyKind, TimeWindow, has_entry};
 
 use super::{ArchiveView, detached};
@@ -157,13 +156,10 @@ impl ArchiveView {
         if view.topic != query.topic || view.log_offset >= query.below || !is_in_range {
             return false;
         }
-        let mut has_key = false;
-        view.each_key(|key| has_key |= key == query.key);
-        let is_unique = || properties::find(view.properties, name::UNIQ_KEY) == Some(query.key);
         let is_deleted = || {
             let bounds = self.queue_bounds(view.topic, record.view.queue_id);
             has_entry(view.sys_flag) && bounds.is_none_or(|bounds| archived.queue_offset < bounds.min)
         };
-        has_key && (query.kind == QueryKeyKind::Any || is_unique()) && !is_deleted()
+        query.kind.matches(&view, query.key) && !is_deleted()
     }
 }

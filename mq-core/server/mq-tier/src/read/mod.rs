@@ -4,6 +4,7 @@ mod key_search;
 mod queues;
 mod read_ahead;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) use key_search::KeyQuery;
@@ -16,7 +17,7 @@ use crate::error::TierError;
 use crate::format::directory::Directory;
 use crate::format::object_keys::LogObject;
 use crate::format::part::block_at;
-use crate::options::ArchivedRecord;
+use crate::options::{ArchivedRecord, ArchivedRun, PartContents};
 use crate::remote::part_index::PartIndex;
 
 /// A part with its directory.
@@ -66,6 +67,16 @@ impl ArchiveView {
         Ok(block.records.iter().find(|record| record.log_offset == at).filter(is_queued).map(detached))
     }
 
+    pub(crate) async fn part_contents(&self, log: Range<LogOffset>) -> Result<Option<PartContents>, TierError> {
+        let Some(part) = self.part_index.part_from(log.start, log.end).await? else { return Ok(None) };
+        let runs = match self.part_index.cache.directory(part).await {
+            Ok(directory) => sized_runs(&directory),
+            Err(error) if error.is_damage() => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        Ok(Some(PartContents { end: part.log.end, runs }))
+    }
+
     pub(crate) async fn queue_ends_before(&self, time: UnixMillis) -> Result<Vec<QueueEnd>, TierError> {
         let part_index = &self.part_index;
         let is_newer = |part: LogObject| std::future::ready(Ok(part.newest >= time));
@@ -76,6 +87,28 @@ impl ArchiveView {
         let directory = part_index.cache.directory(part).await?;
         Ok(directory.queues.iter().map(|queue| (queue.topic.to_string(), queue.id, queue.end)).collect())
     }
+}
+
+fn sized_runs(directory: &Directory) -> Vec<ArchivedRun> {
+    let mut block_records = vec![0; directory.blocks.len()];
+    for run in &directory.runs {
+        block_records[run.block as usize] += u64::from(run.count);
+    }
+    let mut runs = Vec::with_capacity(directory.runs.len());
+    for queue in &directory.queues {
+        for run in directory.runs_of(queue) {
+            let block = run.block as usize;
+            let bytes =
+                u64::from(directory.blocks[block].raw_bytes) * u64::from(run.count) / block_records[block].max(1);
+            runs.push(ArchivedRun {
+                topic: queue.topic.clone(),
+                queue: queue.id,
+                offsets: run.first..run.end(),
+                bytes,
+            });
+        }
+    }
+    runs
 }
 
 /// Copies a record, so that it does not keep its whole block in memory.

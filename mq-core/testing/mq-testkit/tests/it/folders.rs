@@ -49,6 +49,9 @@ const ARCHIVE_USERS: [&[&str]; 6] = [
     ],
     // Retention.
     &[
+        "background/archive_expiry.rs",
+        "background/carry.rs",
+        "background/holders.rs",
         "background/pins.rs",
         "background/retention",
         "background/topic_retention.rs",

@@ -10,10 +10,6 @@ use crate::background::pins::{LogPin, PinKind};
 use crate::broker::retention_state::MAX_DRIFT;
 use crate::config::DeleteHours;
 
-/// A parked half message gets a new number when it is appended again. This minimum age keeps the numbers stable while
-/// an operator uses them, even with a retention of 0.
-const MIN_PARKED_AGE: Duration = Duration::from_secs(3600);
-
 #[derive(Debug)]
 pub(super) struct RetentionRules {
     pub(super) reserved: Duration,
@@ -33,6 +29,11 @@ impl RetentionRules {
         let fills =
             u128::from(usage.used_bytes) * 100 > u128::from(usage.limit_bytes) * u128::from(self.max_used_percent);
         fills || self.is_full(usage)
+    }
+
+    /// Returns true if a broker without the tier deletes expired files now.
+    pub(super) fn deletes_expired(&self, hour: u32, is_manual: bool, usage: DiskUsage) -> bool {
+        self.hours.has(hour) || is_manual || self.needs_room(usage)
     }
 
     fn is_full(&self, usage: DiskUsage) -> bool {
@@ -73,8 +74,6 @@ impl RetentionInput {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetentionAction {
     Keep(KeepReason),
-    /// Append the file's parked half messages again, and decide anew. Keep the file if none has moved.
-    RenewParked(KeepReason),
     /// Commit the log first. Until the copies of the file's records are committed, a crash or a failover needs it.
     CommitAndRemove(RemovalReason),
     Remove(RemovalReason),
@@ -104,7 +103,7 @@ pub(super) fn decide(rules: &RetentionRules, input: &RetentionInput) -> Retentio
     let ahead = input.wall.since(input.now());
     if action == RetentionAction::Keep(KeepReason::NotDue)
         && ahead > MAX_DRIFT
-        && decide_at(rules, input, input.wall) == RetentionAction::Remove(RemovalReason::Expired)
+        && decide_at(rules, input, input.wall) == removal(RemovalReason::Expired, input)
     {
         return RetentionAction::Keep(KeepReason::ClockJump(ahead));
     }
@@ -119,33 +118,33 @@ fn decide_at(rules: &RetentionRules, input: &RetentionInput, now: UnixMillis) ->
     let needs_room = rules.needs_room(input.usage);
     let is_due = match rules.local_reserved {
         Some(local) => is_expired || needs_room || closed_at.plus(local) <= input.wall,
-        None => is_expired && (rules.hours.has(input.hour) || input.is_manual || needs_room),
+        None => is_expired && rules.deletes_expired(input.hour, input.is_manual, input.usage),
     };
-    let removal = if is_due && rules.local_reserved.is_none() {
-        RetentionAction::Remove(RemovalReason::Expired)
+    let action = if is_due && rules.local_reserved.is_none() {
+        removal(RemovalReason::Expired, input)
     } else if is_due && end <= input.archived_until {
-        let reason = RemovalReason::Archived;
-        if input.leads { RetentionAction::CommitAndRemove(reason) } else { RetentionAction::Remove(reason) }
+        removal(RemovalReason::Archived, input)
     } else if is_forced {
         RetentionAction::Remove(RemovalReason::Forced)
     } else {
         return RetentionAction::Keep(if is_due { KeepReason::NotArchived } else { KeepReason::NotDue });
     };
 
-    let Some(pin) = input.segment_pins().next() else { return removal };
-    let all_pins_yield = input.segment_pins().all(PinKind::yields_to_force);
-    if is_forced && all_pins_yield {
-        return removal;
+    let Some(pin) = input.segment_pins().next() else { return action };
+    if is_forced && input.segment_pins().all(PinKind::yields_to_force) {
+        return action;
     }
     // A young archived file often stays for a few rounds while its records move.
     if !is_expired && !needs_room && !input.is_manual {
         return RetentionAction::Keep(KeepReason::NotDue);
     }
-    let reason = if is_expired || is_full { KeepReason::Overdue(pin) } else { KeepReason::Pinned(pin) };
-    if all_pins_yield && input.leads && input.wall.since(closed_at) >= MIN_PARKED_AGE {
-        return RetentionAction::RenewParked(reason);
-    }
-    RetentionAction::Keep(reason)
+    // A slave always deletes a little later than its master.
+    let is_overdue = is_full || is_expired && pin != PinKind::Master;
+    RetentionAction::Keep(if is_overdue { KeepReason::Overdue(pin) } else { KeepReason::Pinned(pin) })
+}
+
+fn removal(reason: RemovalReason, input: &RetentionInput) -> RetentionAction {
+    if input.leads { RetentionAction::CommitAndRemove(reason) } else { RetentionAction::Remove(reason) }
 }
 
 /// Asserts what every removal promises. It sees the same values as [`decide`], so only a mistake there can fail it.
@@ -176,9 +175,13 @@ mod tests {
                 forcibly: case.flag("force"),
             };
             let mut pins = Vec::new();
-            for (name, kind) in
-                [("parked", PinKind::ParkedHalves), ("slave", PinKind::Slave), ("timer", PinKind::Timers)]
-            {
+            for (name, kind) in [
+                ("parked", PinKind::ParkedHalves),
+                ("slave", PinKind::Slave),
+                ("timer", PinKind::Timers),
+                ("needed", PinKind::NeededMessages),
+                ("master_start", PinKind::Master),
+            ] {
                 pins.extend(case.value(name).map(|at| LogPin { kind, at }));
             }
             let wall = UnixMillis(0).plus(Duration::from_secs_f64(case.value("age").unwrap()));

@@ -2,80 +2,32 @@
 //!
 //! A dead letter never opens again, and a resent one stays resent. So changes can be applied in any order, and twice.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use mq_protocol::dead_letter::DeadLetterState;
 use mq_protocol::ids::QueueOffset;
+use rangemap::RangeSet;
 
-pub(super) const ALL_OFFSETS: Range<QueueOffset> = QueueOffset::ZERO..QueueOffset(u64::MAX);
+use crate::control::ALL_OFFSETS;
 
-/// A set of offsets. It maps the start of each range to its end, and no two ranges touch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct OffsetRanges(BTreeMap<QueueOffset, QueueOffset>);
-
-impl OffsetRanges {
-    pub(super) fn insert(&mut self, Range { mut start, mut end }: Range<QueueOffset>) {
-        if start >= end {
-            return;
-        }
-        while let Some((from, until)) = self.last_from(end).filter(|(_, until)| *until >= start) {
-            self.0.remove(&from);
-            start = start.min(from);
-            end = end.max(until);
-        }
-        self.0.insert(start, end);
-    }
-
-    /// Returns the last range that starts at or before `offset`.
-    fn last_from(&self, offset: QueueOffset) -> Option<(QueueOffset, QueueOffset)> {
-        self.0.range(..=offset).next_back().map(|(from, until)| (*from, *until))
-    }
-
-    fn contains(&self, offset: QueueOffset) -> bool {
-        self.last_from(offset).is_some_and(|(_, until)| offset < until)
-    }
-
-    /// Returns the parts of `bounds` that are in the set, in their order.
-    pub(super) fn within(&self, Range { start, end }: Range<QueueOffset>) -> Vec<Range<QueueOffset>> {
-        let first = self.last_from(start).map_or(start, |(from, _)| from);
-        let ranges = self.0.range(first..).take_while(|(from, _)| **from < end);
-        ranges.map(|(from, until)| start.max(*from)..end.min(*until)).filter(|part| !part.is_empty()).collect()
-    }
-
-    /// Returns the parts of `bounds` that are not in the set, in their order.
-    fn gaps(&self, bounds: Range<QueueOffset>) -> Vec<Range<QueueOffset>> {
-        let mut gaps = Vec::new();
-        let mut next = bounds.start;
-        for part in self.within(bounds.clone()) {
-            gaps.push(next..part.start);
-            next = part.end;
-        }
-        gaps.push(next..bounds.end);
-        gaps.retain(|gap| !gap.is_empty());
-        gaps
-    }
-}
-
-impl FromIterator<Range<QueueOffset>> for OffsetRanges {
-    fn from_iter<I: IntoIterator<Item = Range<QueueOffset>>>(ranges: I) -> Self {
-        let mut set = Self::default();
-        ranges.into_iter().for_each(|range| set.insert(range));
-        set
-    }
+/// Returns the parts of `bounds` that are in `set`, in their order.
+fn within(set: &RangeSet<QueueOffset>, bounds: Range<QueueOffset>) -> impl Iterator<Item = Range<QueueOffset>> {
+    let Range { start, end } = bounds;
+    set.overlapping(bounds).map(move |range| start.max(range.start)..end.min(range.end)).filter(|part| !part.is_empty())
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct QueueStates {
-    closed: OffsetRanges,
+    closed: RangeSet<QueueOffset>,
     /// A subset of `closed`.
-    resent: OffsetRanges,
+    resent: RangeSet<QueueOffset>,
 }
 
 impl QueueStates {
     pub(super) fn close(&mut self, range: Range<QueueOffset>, state: DeadLetterState) {
         match state {
             DeadLetterState::Open => {}
+            _ if range.is_empty() => {}
             DeadLetterState::Dismissed => self.closed.insert(range),
             DeadLetterState::Resent => {
                 self.closed.insert(range.clone());
@@ -85,9 +37,9 @@ impl QueueStates {
     }
 
     pub(super) fn state(&self, offset: QueueOffset) -> DeadLetterState {
-        if self.resent.contains(offset) {
+        if self.resent.contains(&offset) {
             DeadLetterState::Resent
-        } else if self.closed.contains(offset) {
+        } else if self.closed.contains(&offset) {
             DeadLetterState::Dismissed
         } else {
             DeadLetterState::Open
@@ -97,28 +49,28 @@ impl QueueStates {
     /// Returns the parts of `bounds` that have this state, in their order.
     pub(super) fn ranges(&self, state: DeadLetterState, bounds: Range<QueueOffset>) -> Vec<Range<QueueOffset>> {
         match state {
-            DeadLetterState::Open => self.closed.gaps(bounds),
-            DeadLetterState::Resent => self.resent.within(bounds),
+            DeadLetterState::Open => self.closed.gaps(&bounds).collect(),
+            DeadLetterState::Resent => within(&self.resent, bounds).collect(),
             DeadLetterState::Dismissed => {
-                self.closed.within(bounds).into_iter().flat_map(|closed| self.resent.gaps(closed)).collect()
+                within(&self.closed, bounds).flat_map(|closed| Vec::from_iter(self.resent.gaps(&closed))).collect()
             }
         }
     }
 
     /// Returns the offset behind the last closed dead letter.
     pub(super) fn closed_until(&self) -> QueueOffset {
-        self.closed.last_from(ALL_OFFSETS.end).map_or(QueueOffset::ZERO, |(_, until)| until)
+        self.closed.last().map_or(QueueOffset::ZERO, |range| range.end)
     }
 
     /// Counts the resent dead letters below `min`, which nobody can read here, as dismissed, so that they join their
     /// neighbours. They must stay closed, because a replica may still have them.
     pub(super) fn join_below(&mut self, min: QueueOffset) {
-        self.resent = self.resent.within(min..ALL_OFFSETS.end).into_iter().collect();
+        self.resent = within(&self.resent, min..ALL_OFFSETS.end).collect();
     }
 
     pub(super) fn truncate(&mut self, end: QueueOffset) {
         for set in [&mut self.closed, &mut self.resent] {
-            *set = set.within(QueueOffset::ZERO..end).into_iter().collect();
+            set.remove(end..ALL_OFFSETS.end);
         }
     }
 }

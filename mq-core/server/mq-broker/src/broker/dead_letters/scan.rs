@@ -10,10 +10,10 @@ use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
 use mq_protocol::topic;
+use rangemap::RangeSet;
 
 use super::batch::{MessageBatch, RangeRead};
 use super::copies::{original_topic, unique_key};
-use super::ranges::{ALL_OFFSETS, OffsetRanges};
 use crate::broker::Broker;
 use crate::error::{BrokerError, ErrorKind};
 
@@ -73,10 +73,9 @@ impl DeadLetterScan {
 
     fn candidates(&self, broker: &Broker, queue: QueueId, bounds: &Range<QueueOffset>) -> Vec<Range<QueueOffset>> {
         let by_state = broker.dead_letters.select(&self.group, queue, &self.filter.states, bounds);
-        let Some(ids) = &self.filter.ids else { return by_state.within(ALL_OFFSETS) };
-        let named = ids.iter().filter(|id| id.queue == queue);
-        let named: OffsetRanges = named.flat_map(|id| by_state.within(id.offset..id.offset.plus(1))).collect();
-        named.within(ALL_OFFSETS)
+        let Some(ids) = &self.filter.ids else { return Vec::from_iter(by_state) };
+        let named = ids.iter().filter(|id| id.queue == queue && by_state.contains(&id.offset));
+        Vec::from_iter(named.map(|id| id.offset..id.offset.plus(1)).collect::<RangeSet<_>>())
     }
 
     /// Ends a step. Returns at most `limit` selected dead letters, which are all in one queue.

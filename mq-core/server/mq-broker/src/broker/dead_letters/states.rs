@@ -11,12 +11,13 @@ use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::topic;
 use mq_store::{MessageArrival, QueueBounds, ReadError, Store, StoreListener};
 use parking_lot::{Mutex, RwLock};
+use rangemap::RangeSet;
 use tokio::sync::{Notify, OnceCell};
 
 use super::copies::UnfinishedResends;
-use super::ranges::{ALL_OFFSETS, OffsetRanges, QueueStates};
+use super::ranges::QueueStates;
 use crate::broker::{Broker, Log};
-use crate::control::{ClosedDeadLetters, DeadLetterRecord};
+use crate::control::{ALL_OFFSETS, ClosedDeadLetters, DeadLetterRecord};
 use crate::delivery::scheduled_messages::first_at;
 
 /// A record of this many ranges has at most 11 KiB, which fits into the reserve of a full disk.
@@ -170,7 +171,7 @@ impl DeadLetterStates {
         queue: QueueId,
         wanted: &[DeadLetterState],
         bounds: &Range<QueueOffset>,
-    ) -> OffsetRanges {
+    ) -> RangeSet<QueueOffset> {
         let wanted = DeadLetterState::ALL.into_iter().filter(|state| wanted.contains(state));
         self.inspect(group, queue, |states| wanted.flat_map(|state| states.ranges(state, bounds.clone())).collect())
     }

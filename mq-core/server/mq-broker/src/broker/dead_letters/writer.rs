@@ -9,9 +9,9 @@ use mq_protocol::record::Message;
 use mq_protocol::topic;
 use mq_store::{AppendError, QueueBounds, ReadError};
 use parking_lot::MutexGuard;
+use rangemap::RangeSet;
 use tracing::warn;
 
-use super::ranges::{ALL_OFFSETS, OffsetRanges};
 use super::states::{RANGE_BYTES, closed, count, split};
 use crate::broker::Broker;
 use crate::control::{ClosedDeadLetters, DeadLetterRecord};
@@ -35,7 +35,7 @@ pub(crate) struct ResentLetter {
 /// Resent dead letters whose copies are appended with one record.
 #[derive(Default)]
 struct ResendGroup {
-    offsets: OffsetRanges,
+    offsets: RangeSet<QueueOffset>,
     copies: Vec<Message>,
     bytes: u64,
 }
@@ -77,8 +77,7 @@ impl DeadLetterWriter<'_> {
         let open_in = |range: &Range<QueueOffset>| {
             self.broker.dead_letters.open_ranges(group, queue, QueueBounds { min: range.start, max: range.end })
         };
-        let open: OffsetRanges = ranges.iter().flat_map(open_in).collect();
-        let open = open.within(ALL_OFFSETS);
+        let open = Vec::from_iter(ranges.iter().flat_map(open_in).collect::<RangeSet<_>>());
         let parts = split(group, queue, DeadLetterState::Dismissed, &open);
         let records: Vec<_> = parts.into_iter().map(|part| self.record(Some(part))).collect();
         self.append(&records)?;
@@ -104,7 +103,7 @@ impl DeadLetterWriter<'_> {
         let mut records = Vec::new();
         let mut groups = Vec::new();
         for ResendGroup { offsets, mut copies, .. } in parts {
-            let resent = closed(group, queue, DeadLetterState::Resent, &offsets.within(ALL_OFFSETS));
+            let resent = closed(group, queue, DeadLetterState::Resent, &Vec::from_iter(offsets));
             let record = DeadLetterRecord { copies: copies.len(), ..self.record(Some(resent)) };
             copies.insert(0, self.message(&record));
             groups.push(copies);

@@ -1,4 +1,7 @@
-//! Fetches consecutive records of a queue from the archive, and selects messages from them as the store would.
+//! Fetches consecutive records of a queue from a pack or the archive, and selects messages from them as the store would.
+
+use std::ops::Range;
+use std::sync::Arc;
 
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::properties::{self, name};
@@ -9,13 +12,14 @@ use mq_tier::{ArchivedRecord, TierError};
 
 use super::log_read::ArchiveRead;
 use crate::broker::Log;
+use crate::control::{ALL_OFFSETS, CarriedMessages, CarriedRecord};
 use crate::error::BrokerError;
 
 /// Limit of the archived records that one pull examines, as for local ones.
 const MAX_SCANNED_RECORDS: usize = 800;
 
 impl Log {
-    /// Fetches archived records of a queue from `from` on.
+    /// Fetches carried or archived records of a queue from `from` on.
     pub(crate) fn fetch(&self, topic: &str, queue: QueueId, from: QueueOffset) -> ArchiveRead<FetchedRecords> {
         self.seek_and_fetch(topic, queue, std::future::ready(Ok(from)))
     }
@@ -29,13 +33,23 @@ impl Log {
     ) -> ArchiveRead<FetchedRecords> {
         let local_min = self.store.queue_bounds(topic, queue).min;
         let archive = self.archive_of(topic).cloned();
+        let carried = self.carried.clone();
         let topic = topic.to_owned();
         Box::pin(async move {
             let from = from.await?;
-            let records = match archive {
-                Some(archive) => archive.read_queue(&topic, queue, from).await?,
-                None => Vec::new(),
-            };
+            let mut records = Vec::new();
+            if let Some(archive) = archive
+                && carried.first_range(&topic, queue, from..from.plus(1)).is_none()
+            {
+                records = archive.read_queue(&topic, queue, from).await?;
+            }
+            // The packs come last, because a part may have been carried and deleted during the request.
+            let next_local = if from < local_min { local_min } else { ALL_OFFSETS.end };
+            let before = from..records.first().map_or(next_local, |first| first.queue_offset);
+            let packed = read_carried(carried, topic, queue, before).await?;
+            if !packed.is_empty() {
+                records = packed;
+            }
             Ok::<_, BrokerError>(FetchedRecords { from, local_min, records })
         })
     }
@@ -76,9 +90,29 @@ impl Log {
     }
 }
 
-/// Consecutive records of a queue that were fetched from the archive.
+/// Reads the first carried records in a range of offsets, on a thread that may wait for the disk.
+pub(super) async fn read_carried(
+    carried: Arc<CarriedMessages>,
+    topic: String,
+    queue: QueueId,
+    within: Range<QueueOffset>,
+) -> Result<Vec<ArchivedRecord>, BrokerError> {
+    if carried.first_range(&topic, queue, within.clone()).is_none() {
+        return Ok(Vec::new());
+    }
+    let records = mq_process::run_blocking(move || carried.read(&topic, queue, within)).await?;
+    let fetched = |CarriedRecord { queue_offset, log_offset, store_timestamp, bytes }| ArchivedRecord {
+        queue_offset,
+        log_offset,
+        store_timestamp,
+        bytes,
+    };
+    Ok(records.into_iter().map(fetched).collect())
+}
+
+/// Consecutive records of a queue that were fetched from a pack or the archive.
 pub(crate) struct FetchedRecords {
-    /// The offset that was asked for. Nothing is archived between it and the first record.
+    /// The offset that was asked for. Nothing is stored between it and the first record.
     from: QueueOffset,
     /// The queue's first local offset before the fetch. Readers continue there after a gap at the archive's end.
     local_min: QueueOffset,

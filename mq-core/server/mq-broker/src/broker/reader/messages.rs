@@ -1,5 +1,6 @@
 //! Finds single messages by their offsets and their keys.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,10 +10,11 @@ use mq_protocol::topic;
 use mq_store::{KeyQueryResult, QueryKeyKind, ReadError, TimeWindow};
 use mq_tier::Archive;
 
+use super::fetch::read_carried;
 use super::{LogRead, expired_below};
 use crate::broker::Log;
 use crate::broker::topic_expiry::TopicExpiryTable;
-use crate::control::TopicDeletionTracker;
+use crate::control::{CarriedRecord, TopicDeletionTracker};
 use crate::error::BrokerError;
 
 impl Log {
@@ -24,7 +26,10 @@ impl Log {
         offset: QueueOffset,
     ) -> Result<LogRead<Option<StoredMessage>>, ReadError> {
         let entry = self.store.entry(topic, queue, offset)?;
-        let local = entry.map(|entry| self.store.read(entry.log_offset)).transpose()?.flatten();
+        let mut local = entry.map(|entry| self.store.read(entry.log_offset)).transpose()?.flatten();
+        if local.is_none() {
+            local = decode_carried(self.carried.read(topic, queue, offset..offset.plus(1))?.pop())?;
+        }
         let may_be_archived = || {
             local.is_none()
                 && self.store.min_local() > LogOffset::ZERO
@@ -35,11 +40,18 @@ impl Log {
             return Ok(LogRead::Local(local));
         };
         let reader = self.reader(archive);
+        let carried = self.carried.clone();
         let topic = topic.to_owned();
         Ok(LogRead::pending(async move {
             let records = reader.archive.read_queue(&topic, queue, offset).await?;
-            let record = records.first().filter(|record| record.queue_offset == offset);
-            record.map_or(Ok(None), |record| reader.decode(&record.bytes))
+            if let Some(record) = records.first().filter(|record| record.queue_offset == offset)
+                && let Some(stored) = reader.decode(&record.bytes)?
+            {
+                return Ok(Some(stored));
+            }
+            // Its part may have been carried and deleted during the request.
+            let packed = read_carried(carried, topic, queue, offset..offset.plus(1)).await?;
+            packed.first().map(|record| StoredMessage::decode(&record.bytes).map_err(BrokerError::damaged)).transpose()
         }))
     }
 
@@ -47,9 +59,11 @@ impl Log {
     /// never a control record.
     pub(crate) fn message_at(&self, at: LogOffset) -> Result<LogRead<Option<StoredMessage>>, ReadError> {
         let local = self.local_message_at(at);
-        let Some(archive) = self.archive.as_ref().filter(|_| at < self.store.min_local()) else {
+        if at >= self.store.min_local() {
             return local.map(LogRead::Local);
-        };
+        }
+        let carried = decode_carried(self.carried.read_at(at)?)?;
+        let (None, Some(archive)) = (&carried, &self.archive) else { return Ok(LogRead::Local(carried)) };
         let reader = self.reader(archive);
         Ok(LogRead::pending(async move {
             let record = reader.archive.read_at(at).await?;
@@ -90,28 +104,42 @@ impl Log {
         let below = self.store.min_local().min(oldest.unwrap_or(LogOffset(u64::MAX)));
         found.records.retain(|record| decode(record).is_none_or(|stored| !self.is_expired(&stored)));
         let missing = max.saturating_sub(found.records.len());
-        let Some(archive) = self.archive_of(topic).filter(|_| missing > 0 && !self.is_local_since(window.from)) else {
+        if missing == 0 || self.is_local_since(window.from) {
             return Ok(LogRead::Local(found));
-        };
+        }
+        let mut older = self.carried.query(topic, key, kind, window)?;
+        older.retain(|at, record| *at < below && decode(record).is_some_and(|stored| !self.is_expired(&stored)));
+        let Some(archive) = self.archive_of(topic) else { return Ok(LogRead::Local(prepend(older, missing, found))) };
         let reader = self.reader(archive);
         let expiry = self.topic_expiry.clone();
         let topic = topic.to_owned();
         let key = key.to_owned();
         Ok(LogRead::pending(async move {
-            let mut records = Vec::new();
             for record in reader.archive.query(&topic, &key, kind, window, below, missing).await? {
                 if reader.decode(&record.bytes)?.is_some_and(|stored| !is_expired(&expiry, &stored)) {
-                    records.push(record.bytes);
+                    older.insert(record.log_offset, record.bytes);
                 }
             }
-            records.append(&mut found.records);
-            Ok(KeyQueryResult { records, ..found })
+            Ok(prepend(older, missing, found))
         }))
     }
 
     fn reader(&self, archive: &Archive) -> ArchiveReader {
         ArchiveReader { archive: archive.clone(), deletions: self.deletions.clone() }
     }
+}
+
+fn decode_carried(record: Option<CarriedRecord>) -> Result<Option<StoredMessage>, ReadError> {
+    let decode = |CarriedRecord { log_offset: at, bytes, .. }| {
+        StoredMessage::decode(&bytes).map_err(|reason| ReadError::NotARecord { at, reason })
+    };
+    record.map(decode).transpose()
+}
+
+/// Puts the newest `count` of the `older` records before those that were found.
+fn prepend(older: BTreeMap<LogOffset, Bytes>, count: usize, found: KeyQueryResult) -> KeyQueryResult {
+    let surplus = older.len().saturating_sub(count);
+    KeyQueryResult { records: older.into_values().skip(surplus).chain(found.records).collect(), ..found }
 }
 
 fn is_expired(table: &TopicExpiryTable, stored: &StoredMessage) -> bool {

@@ -1,4 +1,5 @@
-//! The reader: the log as clients see it. It shows local and archived messages as one, without deleted and expired ones.
+//! The reader: the log as clients see it. It shows local, archived and carried messages as one, without deleted and
+//! expired ones.
 //! Every read for a client comes here. The broker's own readers of system topics read the store.
 //!
 //! A read may wait for the disk, but never for the bucket. It is *pending* then, and its caller continues later. A
@@ -39,8 +40,26 @@ impl Log {
         self.merge_bounds(topic, queue, local).unwrap_or(local)
     }
 
+    /// Returns an offset below which a queue has no message anywhere, whatever its topic's retention hides.
+    pub(crate) fn first_stored_offset(&self, topic: &str, queue: QueueId) -> QueueOffset {
+        let local = self.store.queue_bounds(topic, queue);
+        // Until the archive is listed, it may have every message that was not deleted with its topic.
+        let bounds = self.bounds_from(topic, queue, local, QueueOffset::ZERO);
+        bounds.map_or_else(|_| self.deletions.deleted_below(topic, queue), |bounds| bounds.min)
+    }
+
     fn merge_bounds(&self, topic: &str, queue: QueueId, local: QueueBounds) -> Result<QueueBounds, BrokerError> {
-        let mut floor = expired_below(&self.topic_expiry, topic, queue);
+        self.bounds_from(topic, queue, local, expired_below(&self.topic_expiry, topic, queue))
+    }
+
+    /// Extends the local bounds by the archived and carried messages from `floor` on.
+    fn bounds_from(
+        &self,
+        topic: &str,
+        queue: QueueId,
+        local: QueueBounds,
+        mut floor: QueueOffset,
+    ) -> Result<QueueBounds, BrokerError> {
         let mut min = local.min;
         if floor < local.min
             && let Some(archive) = self.archive_of(topic)
@@ -53,6 +72,11 @@ impl Log {
                 min = min.min(archived.min);
             }
         }
+        if floor < min
+            && let Some((carried, _)) = self.carried.first_range(topic, queue, floor..min)
+        {
+            min = carried.start;
+        }
         Ok(QueueBounds { min: min.max(floor).min(local.max), max: local.max })
     }
 
@@ -61,14 +85,12 @@ impl Log {
         if topic == topic::CONTROL { None } else { self.archive.as_ref() }
     }
 
-    /// Returns true if a reader at this offset needs the bucket. It is a hint, and reads nothing.
-    pub(crate) fn is_archived(&self, topic: &str, queue: QueueId, offset: QueueOffset) -> bool {
-        self.archive.is_some()
-            && offset < self.store.queue_bounds(topic, queue).min
-            && offset >= self.known_bounds(topic, queue).min
+    /// Returns true if a reader at this offset needs the bucket or a pack. It is a hint, and reads nothing.
+    pub(crate) fn has_left_queue(&self, topic: &str, queue: QueueId, offset: QueueOffset) -> bool {
+        offset < self.store.queue_bounds(topic, queue).min && offset >= self.known_bounds(topic, queue).min
     }
 
-    /// Returns the first offset that is neither archived nor expired.
+    /// Returns the first offset that is neither archived, carried nor expired.
     pub(crate) fn first_local_offset(&self, topic: &str, queue: QueueId) -> QueueOffset {
         self.store.queue_bounds(topic, queue).min.max(self.known_bounds(topic, queue).min)
     }

@@ -82,11 +82,11 @@ fn fetch_queue(topic: &str, queue: QueueId, fetch: ArchiveRead<FetchedRecords>) 
 impl QueueReader {
     /// Makes a reader that is pending if a read at one of these positions would be. It prefers the first of them.
     pub(crate) fn at_positions(log: &Log, positions: impl FnOnce() -> Vec<(GroupQueue, QueueOffset)>) -> Self {
-        if log.archive.is_none() {
+        if log.archive.is_none() && log.carried.is_empty() {
             return Self::default();
         }
         let mut archived = positions();
-        archived.retain(|(queue, from)| log.is_archived(&queue.topic, queue.queue_id, *from));
+        archived.retain(|(queue, from)| log.has_left_queue(&queue.topic, queue.queue_id, *from));
         let Some((first, others)) = archived.split_first() else { return Self::default() };
         let fetch = |(queue, from): &(GroupQueue, QueueOffset)| {
             fetch_queue(&queue.topic, queue.queue_id, log.fetch(&queue.topic, queue.queue_id, *from))
@@ -194,7 +194,7 @@ impl QueueReader {
 }
 
 impl Log {
-    /// Pulls from the store. `None`: the message at `from` is archived.
+    /// Pulls from the store. `None`: the message at `from`, or the next one, is archived or carried.
     fn pull_local(
         &self,
         topic: &str,
@@ -211,15 +211,17 @@ impl Log {
             }
             pulled.min = bounds.min;
         }
-        if self.archive_of(topic).is_none() || from >= local.max {
+        let has_older =
+            || self.archive_of(topic).is_some() || self.carried.first_range(topic, queue, from..local.max).is_some();
+        if from >= local.max || !has_older() {
             return Ok(Some(pulled));
         }
         // Until the sweep, the store skips the entries of a removed segment as if a filter had rejected them.
         let has_skipped = pulled.next != from.plus(pulled.messages as u64);
         let is_removed = |at: LogOffset| at < self.store.min_local();
-        let is_archived =
+        let has_left =
             from < local.min || (has_skipped && self.store.log_offset(topic, queue, from)?.is_none_or(is_removed));
-        Ok((!is_archived).then_some(pulled))
+        Ok((!has_left).then_some(pulled))
     }
 
     /// Returns the place in the log below which data may be on disk only.

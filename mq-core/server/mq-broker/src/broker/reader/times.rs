@@ -10,15 +10,16 @@ use crate::error::BrokerError;
 /// Orders messages from old to new without reading their records.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StoreOrder {
-    Archived(UnixMillis),
+    /// It is archived or carried, and was stored at this time.
+    Before(UnixMillis),
     At(LogOffset),
 }
 
 impl StoreOrder {
     /// `None`: the message is gone or unreadable.
     pub(crate) fn of(log: &Log, topic: &str, queue: QueueId, offset: QueueOffset) -> Option<Self> {
-        if log.is_archived(topic, queue, offset) {
-            return log.known_store_time(topic, queue, offset).map(Self::Archived);
+        if log.has_left_queue(topic, queue, offset) {
+            return log.known_store_time(topic, queue, offset).map(Self::Before);
         }
         log.store.log_offset(topic, queue, offset).ok()?.map(Self::At)
     }
@@ -26,7 +27,7 @@ impl StoreOrder {
     /// Returns when the message was stored, for display.
     pub(crate) fn known_time(self, log: &Log) -> Option<UnixMillis> {
         match self {
-            Self::Archived(time) => Some(time),
+            Self::Before(time) => Some(time),
             Self::At(at) => log.known_time_at(at),
         }
     }
@@ -45,6 +46,7 @@ impl Log {
         let back = u8::from(boundary == BoundaryType::Upper);
         let time = UnixMillis(time.0.saturating_add(back.into()));
         let local = self.store.offset_by_time(topic, queue, time, BoundaryType::Lower)?;
+        let local = self.carried.offset_by_time(topic, queue, time)?.map_or(local, |carried| carried.min(local));
         let is_local = self.is_local_since(time);
         let bounds =
             if is_local && back == 0 { self.known_bounds(topic, queue) } else { self.queue_bounds(topic, queue)? };
@@ -99,13 +101,13 @@ impl Log {
         if let LogRead::Local(stored) = self.message_in_queue(topic, queue, last)? {
             return Ok(stored.map(|stored| stored.store_timestamp));
         }
-        if !self.is_archived(topic, queue, last) {
+        if !self.has_left_queue(topic, queue, last) {
             return Ok(None);
         }
         if let Some(time) = self.archive_of(topic).and_then(|archive| archive.last_store_time(topic, queue, end)) {
             return Ok(Some(time));
         }
-        if self.is_archived(topic, queue, end) {
+        if self.has_left_queue(topic, queue, end) {
             return Ok(self.known_store_time(topic, queue, end));
         }
         Ok(self.first_local_time())

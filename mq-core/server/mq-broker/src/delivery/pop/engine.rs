@@ -247,21 +247,9 @@ impl PopEngine {
         self.checkpoints.get(id).is_some_and(|checkpoint| now.since(checkpoint.first_popped_at) > MAX_RENEWAL)
     }
 
-    /// Returns the first message in flight of each [`GroupQueue`], among those that were popped before `until` and lie
-    /// at or after its `min_offset`.
-    pub(crate) fn first_in_flight(
-        &self,
-        until: UnixMillis,
-        min_offset: impl Fn(&GroupQueue) -> QueueOffset,
-    ) -> Vec<(GroupQueue, QueueOffset)> {
-        let mut min_offsets: HashMap<&GroupQueue, QueueOffset> = HashMap::new();
-        let mut first: HashMap<&GroupQueue, QueueOffset> = HashMap::new();
-        for (id, checkpoint) in self.checkpoints.iter().filter(|(_, checkpoint)| checkpoint.first_popped_at < until) {
-            let min = *min_offsets.entry(&*id.group_queue).or_insert_with(|| min_offset(&id.group_queue));
-            let Some(offset) = checkpoint.open.iter().copied().find(|offset| *offset >= min) else { continue };
-            first.entry(&*id.group_queue).and_modify(|known| *known = offset.min(*known)).or_insert(offset);
-        }
-        first.into_iter().map(|(group_queue, offset)| (group_queue.clone(), offset)).collect()
+    pub(crate) fn messages_in_flight(&self) -> impl Iterator<Item = (Arc<GroupQueue>, QueueOffset)> {
+        let checkpoints = self.checkpoints.iter();
+        checkpoints.flat_map(|(id, checkpoint)| checkpoint.open.iter().map(|offset| (id.group_queue.clone(), *offset)))
     }
 
     pub(crate) fn ack(&mut self, record: &PopAckRecord) {

@@ -368,20 +368,15 @@ impl PopState {
         self.orders.lock().adjust_to_clock(clock.now());
     }
 
-    /// Returns where the first message lies that is in flight and was popped before `until`.
-    pub(crate) fn needed_from(&self, until: UnixMillis, offsets: &OffsetTable) -> Result<Option<LogOffset>, ReadError> {
+    /// Returns all popped messages that are not acknowledged.
+    pub(crate) fn messages_in_flight(
+        &self,
+        offsets: &OffsetTable,
+    ) -> Result<Vec<(Arc<GroupQueue>, QueueOffset)>, ReadError> {
         self.catch_up(offsets)?;
-        // A message whose file is gone must not hide the later ones of its queue.
-        let min_offset =
-            |group_queue: &GroupQueue| self.store.queue_bounds(&group_queue.topic, group_queue.queue_id).min;
-        let mut in_flight = self.journal.lock().engine.first_in_flight(until, min_offset);
-        in_flight.extend(self.orders.lock().first_in_flight(until, min_offset));
-        let mut first = None;
-        for (group_queue, offset) in in_flight {
-            let entry = self.store.entry(&group_queue.topic, group_queue.queue_id, offset)?;
-            first = first.into_iter().chain(entry.map(|entry| entry.log_offset)).min();
-        }
-        Ok(first)
+        let mut in_flight: Vec<_> = self.journal.lock().engine.messages_in_flight().collect();
+        in_flight.extend(self.orders.lock().messages_in_flight());
+        Ok(in_flight)
     }
 
     pub(crate) fn next_due(&self) -> Option<UnixMillis> {

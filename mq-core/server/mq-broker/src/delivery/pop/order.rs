@@ -2,6 +2,7 @@
 //! kept in `config/consumerOrderInfo.json`, in Apache's form. The caller passes the time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -354,18 +355,11 @@ impl OrderlyPops {
         }
     }
 
-    /// Returns the first message in flight of each [`GroupQueue`], among those that were popped before `until`.
-    pub(crate) fn first_in_flight(
-        &self,
-        until: UnixMillis,
-        min_offset: impl Fn(&GroupQueue) -> QueueOffset,
-    ) -> Vec<(GroupQueue, QueueOffset)> {
-        let popped = self.table.iter().filter(move |(_, info)| info.last_consumed < until);
-        let first = popped.filter_map(|(group_queue, info)| {
-            let min = min_offset(group_queue);
-            Some((group_queue.clone(), info.open().find(|offset| *offset >= min)?))
-        });
-        first.collect()
+    pub(crate) fn messages_in_flight(&self) -> impl Iterator<Item = (Arc<GroupQueue>, QueueOffset)> {
+        self.table.iter().flat_map(|(group_queue, info)| {
+            let group_queue = Arc::new(group_queue.clone());
+            info.open().map(move |offset| (group_queue.clone(), offset))
+        })
     }
 
     pub(crate) fn next_expiry(&self) -> Option<UnixMillis> {

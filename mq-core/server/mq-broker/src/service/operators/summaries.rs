@@ -103,6 +103,7 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
         topics.filter_map(|topic| add_topic(broker, &topic, &mut summary)).chain(lite.oldest.map(StoreOrder::At)).min();
     // A damaged record leaves its group without this value, and must not hide the other groups.
     summary.waiting_since = oldest.and_then(|oldest| oldest.known_time(&broker.log)).map(|time| time.0);
+    summary.held = broker.log.holders.load().held_by(name).to_vec();
     let dead_letters = broker.count_dead_letters(name);
     summary.dead_letters = dead_letters.stored;
     summary.open_dead_letters = dead_letters.open;

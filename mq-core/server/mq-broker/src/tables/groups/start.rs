@@ -10,6 +10,7 @@ use std::str::FromStr;
 use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::lite::LiteGroupSettings;
+use mq_protocol::retention::{self, KEEP_UNFINISHED};
 use mq_protocol::throttle::{GroupThrottle, PAUSED, RATE};
 
 const CONSUME_FROM: &str = "consume.from";
@@ -28,7 +29,8 @@ pub(crate) enum GroupAttributeError {
     #[error("{0}: write +{0} to set a group's attribute and -{0} to remove it")]
     Unsigned(String),
     #[error(
-        "{0} is not an attribute of groups on this broker, which has {CONSUME_FROM}, {RATE}, {PAUSED} and those of lite topics"
+        "{0} is not an attribute of groups on this broker, which has {CONSUME_FROM}, {RATE}, {PAUSED}, {KEEP_UNFINISHED} and \
+         those of lite topics"
     )]
     Unknown(String),
     #[error("{CONSUME_FROM}={0}: first, last, or timestamp:<milliseconds since 1970> is expected")]
@@ -99,8 +101,9 @@ pub(crate) fn altered(
             (_, Some(key)) => (false, key),
             _ => return Err(GroupAttributeError::Unsigned(signed.clone())),
         };
-        let check =
-            LiteGroupSettings::check_attribute(key, value).or_else(|| GroupThrottle::check_attribute(key, value));
+        let check = LiteGroupSettings::check_attribute(key, value)
+            .or_else(|| GroupThrottle::check_attribute(key, value))
+            .or_else(|| retention::check_attribute(key, value));
         if key != CONSUME_FROM && check.is_none() {
             return Err(GroupAttributeError::Unknown(key.to_owned()));
         }
@@ -153,6 +156,12 @@ mod tests {
             ("consume.rate=8", "consume.rate=2", Err(GroupAttributeError::Unsigned(RATE.into()))),
             ("", "consume.rate=8", Err(GroupAttributeError::Unsigned(RATE.into()))),
             ("", "consume.paused=true", Err(GroupAttributeError::Unsigned(PAUSED.into()))),
+            ("", "+keep.unfinished=false", Ok("keep.unfinished=false")),
+            (
+                "",
+                "+keep.unfinished=no",
+                Err(GroupAttributeError::InvalidValue("keep.unfinished=no".into(), "true or false")),
+            ),
             ("", "+other=1", Err(GroupAttributeError::Unknown("other".into()))),
             ("", "+consume.from=timestamp:noon", Err(GroupAttributeError::Value("timestamp:noon".into()))),
             ("", "+consume.from=never:1", Err(GroupAttributeError::Value("never:1".into()))),

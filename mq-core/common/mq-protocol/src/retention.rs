@@ -1,0 +1,34 @@
+//! Which consumer groups keep their unfinished messages beyond the retention. Only Checkback's brokers do that.
+
+use serde::{Deserialize, Serialize};
+
+use crate::body::SubscriptionGroupConfig;
+use crate::topic;
+
+/// The attribute of a group. With `false`, its unread messages and dead letters expire like all others.
+pub const KEEP_UNFINISHED: &str = "keep.unfinished";
+/// Spring Cloud Stream's binder names a consumer without a group after its topic, behind this prefix.
+const ANONYMOUS_PREFIX: &str = "anonymous_";
+
+/// Returns true if the broker deletes no message that this group has not finished.
+#[must_use]
+pub fn keeps_unfinished(group: &SubscriptionGroupConfig) -> bool {
+    let chosen = group.attributes.get(KEEP_UNFINISHED).and_then(|value| value.parse().ok());
+    !topic::is_system_group(&group.group_name) && chosen.unwrap_or(!group.group_name.starts_with(ANONYMOUS_PREFIX))
+}
+
+/// Checks the value of a group's attribute. The error says what is expected. `None`: the key is not one of this module.
+#[must_use]
+pub fn check_attribute(key: &str, value: &str) -> Option<Result<(), &'static str>> {
+    (key == KEEP_UNFINISHED).then(|| value.parse::<bool>().map(drop).map_err(|_| "true or false"))
+}
+
+/// The messages of a topic that are stored beyond the retention, because a group has not finished them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HeldMessages {
+    pub topic: String,
+    pub messages: u64,
+    /// An estimate.
+    pub bytes: u64,
+}
