@@ -7,6 +7,7 @@ use mq_client::ClientError;
 use mq_protocol::body::{GroupSummary, TopicConfigTable, TopicListQuery, TopicSummaries, TopicSummary, to_json};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
+use mq_protocol::retention::HeldMessages;
 use mq_protocol::topic;
 
 use crate::{Admin, Master, none_if_unsupported};
@@ -55,6 +56,18 @@ impl Admin {
             }
         }
         Ok(merged(rows))
+    }
+
+    /// Returns what these brokers store beyond the retention for a group, by topic. Apache's brokers store nothing.
+    pub async fn held_messages(&self, masters: &[Master], group: &str) -> Result<Vec<HeldMessages>, ClientError> {
+        let mut sums = Vec::new();
+        for master in masters {
+            let list = self.read::<Vec<GroupSummary>>(master, Command::request(request::LIST_GROUPS)).await;
+            if let Some(row) = none_if_unsupported(list)?.into_iter().flatten().find(|row| row.name == group) {
+                add_held(&mut sums, row.held);
+            }
+        }
+        Ok(sums)
     }
 
     /// Returns several rows for a group: one for each of its topics on each broker, and one with its dead letters.
@@ -127,6 +140,19 @@ fn add_topic(sum: &mut TopicSummary, more: &TopicSummary) {
     sum.rate = sum.rate.zip(more.rate).map(|(sum, more)| sum + more);
 }
 
+fn add_held(sums: &mut Vec<HeldMessages>, more: Vec<HeldMessages>) {
+    for held in more {
+        if let Some(sum) = sums.iter_mut().find(|sum| sum.topic == held.topic) {
+            sum.messages += held.messages;
+            sum.bytes += held.bytes;
+            // A broker to which the group is not connected cannot tell.
+            sum.is_abandoned |= held.is_abandoned;
+        } else {
+            sums.push(held);
+        }
+    }
+}
+
 /// Sorts the rows by name, and adds up those of one group.
 fn merged(mut rows: Vec<GroupSummary>) -> Vec<GroupSummary> {
     rows.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -144,6 +170,8 @@ fn merged(mut rows: Vec<GroupSummary>) -> Vec<GroupSummary> {
             sum.expiring += more.expiring;
             sum.expiring_dead_letters += more.expiring_dead_letters;
             sum.is_throttled |= more.is_throttled;
+            sum.keeps_unfinished &= more.keeps_unfinished;
+            add_held(&mut sum.held, std::mem::take(&mut more.held));
         }
         is_same
     });
@@ -165,5 +193,18 @@ mod tests {
         };
         let rows = vec![row("b", 3, Some(70)), row("a", 1, Some(5)), row("b", 0, None), row("b", 4, Some(50))];
         assert_eq!(merged(rows), [row("a", 1, Some(5)), row("b", 7, Some(50))]);
+    }
+
+    #[test]
+    fn held_messages_of_two_brokers_add_up_by_topic() {
+        let held = |topic: &str, messages: u64, is_abandoned| HeldMessages {
+            topic: topic.into(),
+            messages,
+            bytes: 100 * messages,
+            is_abandoned,
+        };
+        let row = |held| GroupSummary { held, ..GroupSummary::default() };
+        let rows = vec![row(vec![held("a", 1, false)]), row(vec![held("a", 2, true), held("b", 4, false)])];
+        assert_eq!(merged(rows), [row(vec![held("a", 3, true), held("b", 4, false)])]);
     }
 }

@@ -31,4 +31,6 @@ pub struct HeldMessages {
     pub messages: u64,
     /// An estimate.
     pub bytes: u64,
+    /// True if the group has connected consumers, and none of them subscribes to the topic.
+    pub is_abandoned: bool,
 }

@@ -175,6 +175,9 @@ pub struct GroupSummary {
     /// The open dead letters of that kind.
     #[serde(skip_serializing_if = "is_default")]
     pub expiring_dead_letters: u64,
+    /// True if the broker deletes no message that the group has not finished.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_unfinished: bool,
     /// What the broker stores beyond the retention, because the group has not finished it.
     #[serde(skip_serializing_if = "is_default")]
     pub held: Vec<crate::retention::HeldMessages>,

@@ -36,13 +36,23 @@ pub(super) fn find(
             }
         }
         if !topics.is_empty() {
-            let held =
-                |(topic, (messages, bytes)): (&str, _)| HeldMessages { topic: topic.to_owned(), messages, bytes };
+            let held = |(topic, (messages, bytes)): (&str, _)| HeldMessages {
+                topic: topic.to_owned(),
+                messages,
+                bytes,
+                is_abandoned: is_abandoned(broker, group, topic),
+            };
             holders.push(Holder { group: group.clone(), topics: topics.into_iter().map(held).collect() });
         }
     }
     holders.sort_by_key(|holder| Reverse(holder.bytes()));
     Ok(holders)
+}
+
+/// Returns true if a group has connected consumers, and none of them subscribes to this topic of users.
+fn is_abandoned(broker: &Broker, group: &str, topic: &str) -> bool {
+    !topic::is_retry_or_dead_letter(topic)
+        && broker.peers.clients.consumer(group, |members| members.subscription(topic).is_none()) == Some(true)
 }
 
 /// Returns the first offset of a queue whose retention is not over, or any offset up to `from` if it is before that.

@@ -29,6 +29,17 @@ impl Holder {
     pub(crate) fn bytes(&self) -> u64 {
         self.topics.iter().map(|held| held.bytes).sum()
     }
+
+    /// Says how an operator releases the topic with the most bytes.
+    fn advice(&self) -> String {
+        let group = &self.group;
+        match self.topics.iter().max_by_key(|held| held.bytes) {
+            Some(HeldMessages { topic, is_abandoned: true, .. }) => format!(
+                "none of its consumers subscribes to {topic}; give that topic up with `mq admin group unsubscribe {group} {topic}`"
+            ),
+            _ => release_advice(group),
+        }
+    }
 }
 
 /// The group with the largest backlog, while the rest of the disk is reserved for acknowledgements.
@@ -61,17 +72,18 @@ impl Log {
                 "{rejection}. Consumer group {group} holds {} messages of about {} bytes beyond the retention: {}",
                 holder.messages(),
                 holder.bytes(),
-                release_advice(group)
+                holder.advice()
             );
             return Err(BrokerError { message: message.into(), ..rejection });
         }
         let Some(AckShortage { group, messages, reserved_bytes }) = &report.shortage else { return Ok(()) };
+        let holder = report.holders.iter().find(|holder| holder.group == *group);
         Err(BrokerError::new(
             ErrorKind::Unavailable,
             format!(
                 "the disk is full: consumer group {group} has {messages} unread messages, and needs about {reserved_bytes} \
              bytes of the remaining space to acknowledge them: free disk space, {}",
-                release_advice(group)
+                holder.map_or_else(|| release_advice(group), Holder::advice)
             ),
         ))
     }

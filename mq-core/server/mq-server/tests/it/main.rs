@@ -19,6 +19,7 @@ mod explain;
 mod file_modes;
 mod grpc;
 mod grpc_rollback;
+mod held_messages;
 mod inboxes;
 mod invalid_names;
 mod json_output;

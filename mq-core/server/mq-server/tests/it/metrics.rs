@@ -22,9 +22,13 @@ pub(crate) fn start_with_metrics(directory: &std::path::Path) -> (MqProcess, Soc
     let conf = directory.join("broker.conf");
     std::fs::write(&conf, "metricsExporterType=PROM\nmetricsPromExporterPort=0\n").expect("written");
     let mq = MqProcess::up(&directory.join("store"), &["-c", conf.to_str().expect("plain")]);
-    let url = mq.stdout_lines.iter().find_map(|line| line.strip_prefix("metrics      http://")).expect("it says where");
-    let address = url.trim_end_matches("/metrics").parse().expect("an address");
+    let address = metrics_address(&mq);
     (mq, address)
+}
+
+pub(crate) fn metrics_address(mq: &MqProcess) -> SocketAddr {
+    let url = mq.stdout_lines.iter().find_map(|line| line.strip_prefix("metrics      http://")).expect("it says where");
+    url.trim_end_matches("/metrics").parse().expect("an address")
 }
 
 /// Reads until the peer closes or resets the connection.
@@ -95,8 +99,7 @@ fn name_server_has_the_metrics_of_the_reference() {
     let controller = directory.path().to_str().expect("plain");
     let mut mq = MqProcess::start(&["namesrv", "--port", "0", "--controller", controller, "--metrics", "127.0.0.1:0"]);
     mq.wait_until_ready();
-    let url = mq.stdout_lines.iter().find_map(|line| line.strip_prefix("metrics      http://")).expect("it says where");
-    let address = url.trim_end_matches("/metrics").parse().expect("an address");
+    let address = metrics_address(&mq);
     eventually_blocking("the name server leads", || {
         get(address, "/metrics").contains("checkback_controller_is_leader{node_type=\"namesrv\"} 1\n")
     });

@@ -94,6 +94,7 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     let mut summary = GroupSummary { name: name.to_owned(), members: Some(members as u32), ..GroupSummary::default() };
     if let Some(config) = broker.metadata.groups.get(name) {
         summary.is_throttled = GroupThrottle::from_group(&config, broker.clock.now()).is_active();
+        summary.keeps_unfinished = broker.keeps_unfinished(name);
     }
     let topics = broker.topics_of(name).into_iter();
     let lite = broker.lite_backlog(name).map(|(_, backlog)| backlog).unwrap_or_default();

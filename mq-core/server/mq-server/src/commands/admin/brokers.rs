@@ -93,6 +93,7 @@ pub(super) enum BrokerSubcommand {
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum CleanTarget {
     /// Commit log segments that are older than fileReservedTime, or with a tier the archived ones that are due.
+    /// The messages that a group keeps are not lost.
     Log,
     /// Queue and index files whose messages are no longer in the log.
     Queues,

@@ -9,24 +9,26 @@ use mq_admin::Admin;
 use mq_client::UnixMillis;
 use mq_protocol::body::{Connection, RequestMode, RequestModeSetting, SubscriptionGroupConfig};
 use mq_protocol::lite::BIND_TOPIC;
+use mq_protocol::retention::KEEP_UNFINISHED;
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
 use super::dead_letters::{self, DeadLetterFlags};
-use super::{health, lite, parse_key_value, read_json, status, throttle};
+use super::{health, held, lite, parse_key_value, read_json, status, throttle};
 use crate::options::confirmation::ConfirmationFlag;
 use crate::options::time::{TimeSpec, parse_future_time};
 use crate::output::{OutputTable, timestamp};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupSubcommand {
-    /// Lists groups with their members, lag, rate, dead letters and settings.
+    /// Lists groups with their members, lag, rate, dead letters and settings, and the bytes that they hold beyond the retention.
     List {
         /// Also list the brokers' own groups.
         #[arg(long)]
         all: bool,
     },
     /// Creates or changes a group on every broker. Options that are not given leave a setting as it is.
+    #[command(visible_alias = "update")]
     Create {
         group: String,
         /// Retries before a message becomes a dead letter. Remoting consumers may set a number themselves: Apache's Java clients
@@ -41,6 +43,12 @@ pub(super) enum GroupSubcommand {
         /// or a time such as "2026-11-21 12:00:00". It stays once set [default: each consumer decides].
         #[arg(long)]
         from: Option<TimeSpec>,
+        /// Keep the group's unread messages and open dead letters beyond the retention. With false they expire like all
+        /// others, and those that are older already are lost [default: true, unless the name begins with anonymous_].
+        #[arg(long, value_name = "BOOL")]
+        keep_unfinished: Option<bool>,
+        #[command(flatten)]
+        confirmation: ConfirmationFlag,
         /// Sets an attribute, such as `lite.bind.topic=TOPIC`. Without a value, it removes the attribute.
         #[arg(long = "attribute", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         attributes: Vec<(String, String)>,
@@ -108,7 +116,7 @@ pub(super) enum GroupSubcommand {
     },
     /// Lists the messages on which the group's ordered Rust or gRPC consumers fail.
     Stuck { group: String },
-    /// Shows the group's settings on each broker.
+    /// Shows the group's settings on each broker, and the messages that it holds beyond the retention.
     Show { group: String },
     /// Creates or changes the groups of a file on every broker. The file is a JSON list, as for `mqadmin updateSubGroupList`.
     Import { file: PathBuf },
@@ -162,7 +170,15 @@ fn attribute_change((key, value): &(String, String)) -> (String, String) {
 pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<OutputTable> {
     match command {
         GroupSubcommand::List { all } => list(admin, *all).await,
-        GroupSubcommand::Create { group, retry_max_times, orderly, from, attributes } => {
+        GroupSubcommand::Create {
+            group,
+            retry_max_times,
+            orderly,
+            from,
+            keep_unfinished,
+            confirmation,
+            attributes,
+        } => {
             let known = admin.groups().await?.remove(group).unwrap_or_default();
             let settings = SubscriptionGroupConfig {
                 group_name: group.clone(),
@@ -171,10 +187,12 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
                 attributes: from
                     .iter()
                     .map(|from| ("+consume.from".into(), from.to_consume_from(timestamp::now())))
+                    .chain(keep_unfinished.map(|keeps| (format!("+{KEEP_UNFINISHED}"), keeps.to_string())))
                     .chain(attributes.iter().map(attribute_change))
                     .collect(),
                 ..known
             };
+            Box::pin(held::confirm_release(admin, &settings, confirmation)).await?;
             admin.put_group(&settings).await?;
             Ok(OutputTable::done(format!("group {group} is set on every broker")))
         }
@@ -256,24 +274,34 @@ async fn show(admin: &Admin, group: &str) -> Result<OutputTable> {
             table.row([master.name.as_str().into(), key.into(), value]);
         }
     }
-    Ok(table)
+    let topics = admin.held_messages(&admin.masters().await?, group).await?;
+    if !topics.is_empty() {
+        table.row([Value::Null, "held".into(), serde_json::to_value(&topics)?]);
+    }
+    Ok(table.remarks(held::remarks(group, &topics)))
 }
 
 async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
     let stats = ["group", "members", "lag", "in flight", "waiting since", "out per s", "dead letters", "throttled"];
     let settings = ["may consume", "broadcast", "orderly", "retries", "retry queues", "starts from"];
-    let mut table =
-        OutputTable::new(&[&stats[..], &settings[..]].concat()).times(&["waiting since", "starts from"]).optional(&[
+    let retention = ["keeps unfinished", "held"];
+    let mut table = OutputTable::new(&[&stats[..], &settings[..], &retention[..]].concat())
+        .times(&["waiting since", "starts from"])
+        .sizes(&["held"])
+        .optional(&[
             "retry queues",
             "broadcast",
             "starts from",
             "may consume",
             "orderly",
             "retries",
+            "keeps unfinished",
             "in flight",
             "throttled",
+            "held",
         ]);
     let summaries = admin.group_summaries(&admin.masters().await?).await?;
+    let holders = held::holders_remark(&summaries);
     let mut summaries: BTreeMap<_, _> = summaries.into_iter().map(|summary| (summary.name.clone(), summary)).collect();
     for (name, group) in admin.groups().await?.into_iter().filter(|(name, _)| all || !is_system_group(name)) {
         let mut summary = summaries.remove(&name).unwrap_or_default();
@@ -294,9 +322,12 @@ async fn list(admin: &Admin, all: bool) -> Result<OutputTable> {
             group.retry_max_times.into(),
             group.retry_queue_nums.into(),
             group.attributes.get("consume.from").map_or(Value::Null, |from| timestamp::format_consume_from(from)),
+            summary.keeps_unfinished.into(),
+            held::bytes(&summary.held).into(),
         ]);
     }
-    let remark = if table.is_empty() { "there is no group yet; --all shows the brokers' own" } else { "" };
+    let remark =
+        if table.is_empty() { "there is no group yet; --all shows the brokers' own" } else { holders.as_str() };
     Ok(table.remark(remark))
 }
 

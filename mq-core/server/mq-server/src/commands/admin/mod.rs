@@ -10,6 +10,7 @@ mod drain;
 mod group_status;
 mod groups;
 mod health;
+mod held;
 mod kv;
 mod lite;
 mod messages;

@@ -40,7 +40,8 @@ pub(super) enum TopicSubcommand {
         #[arg(long, value_parser = perm::parse)]
         perm: Option<u32>,
         /// How long its messages are kept: whole hours or days such as 12h or 90d, or `default` for the broker's
-        /// retention. Without a tier it can be at most fileReservedTime.
+        /// retention. Without a tier it can be at most fileReservedTime. With a retention of its own, a topic also loses
+        /// the messages that a group has not finished.
         #[arg(long, value_name = "DURATION", value_parser = parse_retention_hours)]
         retention: Option<u64>,
         /// Attributes to set or remove, such as `+message.type=TRANSACTION,-key`.
