@@ -153,6 +153,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.group }} has rejected rows in an outbox of {{ $labels.job }}."
+      - alert: CheckbackGroupHoldsMessages
+        expr: max by (cluster, node_id, consumer_group) (checkback_held_messages{broker_role="master"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer_group }} holds messages of {{ $labels.node_id }} beyond the retention."
       - alert: CheckbackMessagesExpireUnread
         expr: max by (cluster, node_id) (checkback_expiring_messages{broker_role="master"}) > 0
         for: 5m

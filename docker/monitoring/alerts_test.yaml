@@ -334,6 +334,18 @@ tests:
           - exp_labels: {job: orders, database: d, group: g, severity: warning}
             exp_annotations: {summary: "g has rejected rows in an outbox of orders."}
 
+  - name: CheckbackGroupHoldsMessages fires
+    interval: 1m
+    input_series:
+      - series: 'checkback_held_messages{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master", consumer_group="g"}'
+        values: 7x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CheckbackGroupHoldsMessages
+        exp_alerts:
+          - exp_labels: {cluster: c, node_id: b, consumer_group: g, severity: warning}
+            exp_annotations: {summary: "g holds messages of b beyond the retention."}
+
   - name: CheckbackMessagesExpireUnread fires
     interval: 1m
     input_series:
@@ -419,6 +431,8 @@ tests:
         values: 0x30
       - series: 'checkback_parked_waiting{job="mq", instance="s", cluster="c", node_id="b", node_type="broker", broker_role="slave"}'
         values: 1x30
+      - series: 'checkback_held_messages{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master", consumer_group="g"}'
+        values: 0x30
       - series: 'checkback_expiring_messages{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'
         values: 0x30
       - series: 'checkback_certificate_expiry_timestamp_seconds{job="mq", instance="a", cluster="c", node_id="b", node_type="broker", broker_role="master"}'

@@ -9,6 +9,7 @@ use mq_test_support::eventually_blocking;
 use serde_json::{Value, json};
 
 use crate::admin::AdminCli;
+use crate::metrics::{get, metrics_address};
 use crate::process::{MqProcess, run_mq_with_input};
 use crate::wire::WireClient;
 
@@ -67,6 +68,23 @@ impl StoppedGroup {
     fn first_offset_after_cleaning(&self) -> u64 {
         self.cli.json("broker clean log");
         self.cli.json("topic status orders")[0]["first"].as_u64().unwrap()
+    }
+
+    /// Sends one message to `orders` and many to `logs`, and waits until that one is carried.
+    fn carry_one_order(&mut self) {
+        self.send("orders", 1);
+        self.send("logs", MESSAGES);
+        eventually_blocking("the order is carried", || {
+            assert_eq!(self.first_offset_after_cleaning(), 0);
+            self.metric("checkback_carried_messages") == 1
+        });
+    }
+
+    /// Returns the sum of a metric's series.
+    fn metric(&self, name: &str) -> u64 {
+        let text = get(metrics_address(&self.mq), "/metrics");
+        let series = text.lines().filter(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with('{')));
+        series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
     }
 
     /// Leaves no room for another file, and returns the first rejection of a send that contains `verb`.
@@ -143,4 +161,18 @@ fn command_in_the_rejection_of_a_full_disk_releases_only_the_topic_that_a_runnin
     broker.follow(&rejection);
     eventually_blocking("the messages are deleted", || broker.first_offset_after_cleaning() > 0);
     assert_eq!(broker.wait_until_held(false)["keeps_unfinished"], true);
+}
+
+#[test]
+fn metrics_count_a_carried_message_as_held_until_its_group_has_finished_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut broker = StoppedGroup::start(directory.path());
+    broker.carry_one_order();
+    eventually_blocking("it is held", || broker.metric("checkback_held_messages") == 1);
+    for name in ["checkback_held_bytes", "checkback_carried_bytes"] {
+        eventually_blocking(name, || broker.metric(name) > BODY_BYTES as u64);
+    }
+    broker.client.commit("packers", "orders", 1);
+    eventually_blocking("it is released", || broker.metric("checkback_held_messages") == 0);
+    assert!(broker.mq.stop().success());
 }

@@ -224,11 +224,8 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     }
     put(table, "maxFilesPerCleaning", retention::MAX_REMOVED_FILES);
     if let Ok(usage) = broker.log.store.disk_usage() {
-        put(
-            table,
-            "diskFull",
-            !usage.has_room(broker.log.store.segment_bytes(), broker.settings.live().min_free_disk_bytes),
-        );
+        let has_room = usage.has_room(broker.log.store.segment_bytes(), broker.settings.live().min_free_disk_bytes);
+        put(table, "diskFull", !has_room || broker.log.holders.load().shortage.is_some());
     }
     if let (false, Err(rejection)) = (broker.replication.is_slave(), broker.replication.check_replicas()) {
         put(table, "replicationWarning", rejection.message);

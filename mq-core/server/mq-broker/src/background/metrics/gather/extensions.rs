@@ -2,14 +2,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use mq_store::Store;
 use tokio_util::task::TaskTracker;
 use txn_coordinator::Coordinator;
 
 use super::{counter, gauge};
 use crate::background::disk_space::DiskSpace;
 use crate::background::metrics::{MetricFamily, MetricKind};
-use crate::broker::AccessControl;
+use crate::broker::{AccessControl, Log};
 use crate::config::BrokerConfig;
 use crate::delivery::pop::PopState;
 use crate::stats::BrokerMetricInstruments;
@@ -71,10 +70,12 @@ pub(super) fn access(access: &AccessControl) -> Vec<MetricFamily> {
 
 pub(super) fn storage(
     config: &BrokerConfig,
-    store: &Store,
+    log: &Log,
     pops: &PopState,
     instruments: &BrokerMetricInstruments,
 ) -> Vec<MetricFamily> {
+    let store = &log.store;
+    let is_full = !store.has_room() || log.holders.load().shortage.is_some();
     let end = store.end();
     let durable = store.durable();
     let waiting = instruments.waiting_for_disk.load(Relaxed);
@@ -88,7 +89,7 @@ pub(super) fn storage(
             "Ranges of the log in which reads have found damage since the store was opened",
             store.damaged_ranges(),
         ),
-        gauge("checkback_disk_full", "1 while the store has no room for more messages", (!store.has_room()).into()),
+        gauge("checkback_disk_full", "1 while the store has no room for more messages", is_full.into()),
         syncs.with(Vec::new(), instruments.log_syncs.distribution()),
         gauge("checkback_requests_waiting_for_disk", "Requests whose responses wait for the disk", waiting as u64),
         gauge("checkback_blocking_requests", "Requests on the blocking pool", blocking_requests as u64),

@@ -157,6 +157,31 @@ pub(super) fn expiry(broker: &Broker) -> [MetricFamily; 2] {
     ]
 }
 
+/// Returns what each group holds beyond the retention, and how much is carried for all of them.
+pub(super) fn held(broker: &Broker) -> [MetricFamily; 4] {
+    let mut messages = gauge_family("checkback_held_messages", "Messages that a group holds beyond the retention");
+    let mut bytes = gauge_family("checkback_held_bytes", "Estimated bytes that a group holds beyond the retention");
+    let report = broker.log.holders.load_full();
+    let by_group: BTreeMap<&str, (u64, u64)> =
+        report.holders.iter().map(|holder| (&*holder.group, (holder.messages(), holder.bytes()))).collect();
+    for group in &user_groups(broker) {
+        let (held_messages, held_bytes) = by_group.get(&**group).copied().unwrap_or_default();
+        messages.push(vec![label("consumer_group", group)], held_messages);
+        bytes.push(vec![label("consumer_group", group)], held_bytes);
+    }
+    let (carried_messages, carried_bytes) = broker.log.carried.size();
+    [
+        messages,
+        bytes,
+        gauge(
+            "checkback_carried_messages",
+            "Messages that were appended again to outlive their file",
+            carried_messages,
+        ),
+        gauge("checkback_carried_bytes", "Bytes of the carried messages", carried_bytes),
+    ]
+}
+
 impl Backlog {
     fn from_lite(broker: &Broker, lite: &LiteBacklog) -> Self {
         let stored = |at: LogOffset| broker.log.known_time_at(at);

@@ -34,13 +34,14 @@ pub(super) fn all(broker: &Broker) -> Vec<MetricFamily> {
     families.extend(connections(&broker.peers.clients));
     families.extend(groups::backlogs(broker));
     families.extend(groups::expiry(broker));
+    families.extend(groups::held(broker));
     families.push(groups::open_dead_letters(broker));
     families.extend(timers::timers(&broker.log.store, &broker.delivery, &*broker.clock));
     families.extend(pops::pops(&broker.delivery.pops, &*broker.clock));
     families.extend(extensions::transactions(&broker.transactions));
     families.extend(extensions::storage(
         &broker.settings.config,
-        &broker.log.store,
+        &broker.log,
         &broker.delivery.pops,
         &broker.metrics.instruments,
     ));
