@@ -60,7 +60,7 @@ pub use pull::{
     BoundaryType, FilterDecision, PullFilter, PullLimits, PullStatus, PulledRecords, QueueBounds, RecordFilter,
 };
 pub use query::{KeyQueryResult, QueryKeyKind};
-pub use queue::QueueEntry;
+pub use queue::{QueueEntry, saved_queue_offsets};
 pub use recovery::RecoveryReport;
 pub use replication::QueueEnd;
 pub use reserve::AppendPriority;

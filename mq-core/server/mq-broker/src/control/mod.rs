@@ -13,6 +13,7 @@ mod imports;
 mod record;
 mod recorder;
 mod replay;
+mod stopped_store;
 
 pub(crate) use archive_rules::ControlRecordRules;
 pub(crate) use carried::{ALL_OFFSETS, CarriedMessages, CarriedRecord, PackingError, QueueRecords, split_records};
@@ -26,3 +27,4 @@ pub(crate) use replay::{
     ControlRecordReplayer, ControlReplayBatch, ControlReplayError, has_snapshot, has_users, last_snapshot,
     log_start_of_snapshot,
 };
+pub use stopped_store::has_carried_messages;

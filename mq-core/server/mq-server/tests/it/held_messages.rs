@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::admin::AdminCli;
 use crate::metrics::{get, metrics_address};
-use crate::process::{MqProcess, run_mq_with_input};
+use crate::process::{MqProcess, run_mq, run_mq_with_input};
 use crate::wire::WireClient;
 
 const FILE_BYTES: u64 = 64 << 10;
@@ -175,4 +175,23 @@ fn metrics_count_a_carried_message_as_held_until_its_group_has_finished_it() {
     broker.client.commit("packers", "orders", 1);
     eventually_blocking("it is released", || broker.metric("checkback_held_messages") == 0);
     assert!(broker.mq.stop().success());
+}
+
+#[test]
+fn doctor_warns_of_carried_messages_on_a_running_broker_and_in_its_stopped_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut broker = StoppedGroup::start(directory.path());
+    let store = directory.path().join("store");
+    let name_server = broker.cli.name_server.clone();
+    let warnings = |more: [&str; 2]| {
+        let (_, output, error) =
+            run_mq(&["doctor", "--store", store.to_str().unwrap(), "--port", "0", "--json", more[0], more[1]]);
+        let findings: Vec<Value> = serde_json::from_str(&output).expect(&error);
+        findings.iter().filter(|finding| finding["what"] == "carried messages" && finding["verdict"] == "WARN").count()
+    };
+    assert_eq!(warnings(["-n", &name_server]), 0);
+    broker.carry_one_order();
+    eventually_blocking("the running broker is reported", || warnings(["-n", &name_server]) == 1);
+    assert!(broker.mq.stop().success());
+    assert_eq!(warnings(["--namesrv-port", "0"]), 1);
 }

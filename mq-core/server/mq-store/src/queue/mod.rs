@@ -9,6 +9,7 @@ mod table;
 pub(crate) use consume_queue::{ConsumeQueue, partition_point};
 pub use entry::QueueEntry;
 pub(crate) use files::QueueFilePool;
+pub use queue_list::saved_queue_offsets;
 pub(crate) use queue_list::{QUEUE_LIST, SavedQueueList};
 pub(crate) use table::{QueueTable, WriteOutScope};
 

@@ -9,6 +9,8 @@
 //! queue ends. The entries that it counts are durable by then. In between, offsets only grow. A start trusts it
 //! together with the durable mark.
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut};
 use bytestring::ByteString;
 use mq_protocol::ids::{QueueId, QueueOffset};
@@ -124,6 +126,17 @@ impl SavedQueueList {
     fn entries(&self) -> &[QueueListEntry] {
         if let Self::Intact(entries) = self { entries } else { &[] }
     }
+}
+
+/// Returns a queue's offsets without opening the store. They are exact after a clean end, and may be older otherwise.
+/// `None`: no intact list has the queue.
+pub fn saved_queue_offsets(
+    backend: &dyn Backend,
+    topic: &str,
+    id: QueueId,
+) -> Result<Option<Range<QueueOffset>>, DiskError> {
+    let list = SavedQueueList::load(backend)?;
+    Ok(list.entries().iter().find(|entry| &*entry.topic == topic && entry.id == id).map(|entry| entry.min..entry.next))
 }
 
 impl QueueListEntry {

@@ -218,6 +218,7 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     put(table, "commitLogDurableOffset", broker.log.store.durable());
     put(table, "commitLogCommittedOffset", broker.log.store.high_watermark());
     put(table, "popInFlightMessages", broker.delivery.pops.in_flight_in_total());
+    put(table, "hasCarriedMessages", !broker.log.carried.is_empty());
     put(table, "fileReservedTime", broker.settings.live().file_reserved_time.as_secs() / 3600);
     if broker.log.archive.is_some() {
         put(table, "tieredStoreLocalReservedTime", broker.settings.config.tier.local_retention.as_secs());

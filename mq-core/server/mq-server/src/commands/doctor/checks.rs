@@ -35,10 +35,12 @@ const MAX_LAG_WARNINGS: usize = 10;
 pub(super) fn all(facts: &SystemFacts) -> Vec<CheckResult> {
     let mut findings = vec![settings(facts), store(facts), space(facts), file_system(facts), sync(facts), clock(facts)];
     findings.extend(durability(facts));
+    findings.extend(carried(facts));
     findings.extend(facts.ports.iter().map(port));
     findings.extend([open_files(facts), map_count(facts), overcommit(facts), swappiness(facts), memory(facts)]);
-    if let Some(ClusterHealthFacts { lags, registration_warnings, mixed_group_warnings, throttles, differences }) =
-        &facts.running
+    if let Some(ClusterHealthFacts {
+        lags, registration_warnings, mixed_group_warnings, throttles, differences, ..
+    }) = &facts.running
     {
         findings.extend(registration_warnings.iter().map(|warning| registration(warning)));
         findings.extend(mixed_group_warnings.iter().map(|warning| mixed_group(warning)));
@@ -72,6 +74,18 @@ fn durability(facts: &SystemFacts) -> Vec<CheckResult> {
         warnings.push(CheckResult::warn("durability", found, "set cleanFileForciblyEnable=false"));
     }
     warnings
+}
+
+/// Warns of carried messages, in the store of a stopped broker or on a running one.
+fn carried(facts: &SystemFacts) -> Vec<CheckResult> {
+    let store = facts.has_carried_messages.then(|| facts.store_root.display().to_string());
+    let brokers = facts.running.iter().flat_map(|running| running.carrying_brokers.iter().cloned());
+    let fix = "fine with Checkback; before you give the store to Apache RocketMQ, let the groups finish what `mq admin group \
+               list` shows as held";
+    let warning = |place: String| {
+        CheckResult::warn("carried messages", format!("{place} has some, and Apache RocketMQ would not see them"), fix)
+    };
+    store.into_iter().chain(brokers).map(warning).collect()
 }
 
 fn store(facts: &SystemFacts) -> CheckResult {
@@ -108,7 +122,9 @@ fn space(facts: &SystemFacts) -> CheckResult {
         let fix = format!("the log is preallocated in segments of {segment}: free at least {needed}, or {otherwise}");
         CheckResult::fail("disk space", found, fix)
     } else if disk.free_bytes < RECOMMENDED_FREE_BYTES {
-        CheckResult::warn("disk space", found, "lower fileReservedTime, or give the store more room")
+        let fix =
+            "give the store more room, or lower fileReservedTime and release what `mq admin group list` shows as held";
+        CheckResult::warn("disk space", found, fix)
     } else {
         CheckResult::ok("disk space", found)
     }
@@ -346,6 +362,7 @@ mod tests {
             store_root: PathBuf::from("store"),
             segment_bytes: GIB,
             store: StoreDirectoryStatus::Free,
+            has_carried_messages: false,
             segments: 10,
             newest: Some(SystemTime::UNIX_EPOCH),
             now: SystemTime::UNIX_EPOCH + Duration::from_secs(1),
@@ -361,6 +378,7 @@ mod tests {
                 mixed_group_warnings: Vec::new(),
                 throttles: BTreeMap::new(),
                 differences: Vec::new(),
+                carrying_brokers: Vec::new(),
             }),
             open_files: Some(1_000_000),
             overcommit: Some(1),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::Context;
 use mq_admin::{Admin, ConsumerLag, GroupRateStatus};
 use mq_auth::AuthenticationMode;
-use mq_broker::{BrokerConfig, ConfigError, FlushDiskType, Host};
+use mq_broker::{BrokerConfig, ConfigError, FlushDiskType, Host, has_carried_messages};
 use mq_client::ClientOptions;
 use mq_store::{Backend, FileBackend};
 use rustix::process::{Resource, getrlimit};
@@ -75,6 +75,8 @@ pub(super) struct ClusterHealthFacts {
     pub(super) throttles: BTreeMap<String, GroupRateStatus>,
     /// What differs between the brokers.
     pub(super) differences: Vec<String>,
+    /// The masters that have carried messages.
+    pub(super) carrying_brokers: Vec<String>,
 }
 
 pub(super) struct SystemFacts {
@@ -86,6 +88,8 @@ pub(super) struct SystemFacts {
     pub(super) store_root: PathBuf,
     pub(super) segment_bytes: u64,
     pub(super) store: StoreDirectoryStatus,
+    /// True if the store is not in use, and has carried messages.
+    pub(super) has_carried_messages: bool,
     pub(super) segments: usize,
     /// When the newest file of the store was changed.
     pub(super) newest: Option<SystemTime>,
@@ -128,13 +132,17 @@ impl SystemFacts {
             let host = config.metrics_host.as_ref().unwrap_or(bind);
             ports.push(port("broker's metrics", host, config.metrics_port, false));
         }
+        let store = store_state(&store_root);
+        let has_carried_messages = matches!(store, StoreDirectoryStatus::Free)
+            && FileBackend::new(&store_root).is_ok_and(|backend| has_carried_messages(&backend).unwrap_or(false));
         Self {
             settings: config.check(disk.as_ref().map_or(u64::MAX, |disk| disk.total_bytes)),
             flush_disk_type: config.effective_flush_disk_type(),
             allows_async_flush: config.allows_async_flush(),
             clean_forcibly: config.live.clean_forcibly,
             segment_bytes: segment_bytes(&store_root).unwrap_or(config.commit_log_segment_bytes),
-            store: store_state(&store_root),
+            store,
+            has_carried_messages,
             segments: fs::read_dir(store_root.join("commitlog")).map_or(0, Iterator::count),
             newest: newest(&store_root),
             now: SystemTime::now(),
@@ -244,10 +252,14 @@ fn probe_cluster(store: &Path, name_server: &str) -> Option<ClusterHealthFacts> 
 async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
     let mut registration_warnings = Vec::new();
     let mut mixed_group_warnings = Vec::new();
+    let mut carrying_brokers = Vec::new();
     for broker in admin.masters().await? {
         let mut runtime = admin.runtime(&broker).await?;
         registration_warnings.extend(runtime.remove("registrationWarning"));
         mixed_group_warnings.extend(runtime.remove("mixedGroupWarning"));
+        if runtime.remove("hasCarriedMessages").as_deref() == Some("true") {
+            carrying_brokers.push(broker.name);
+        }
     }
     let mut throttles = BTreeMap::new();
     for group in admin.group_summaries(&admin.masters().await?).await? {
@@ -261,6 +273,7 @@ async fn running(admin: &Admin) -> anyhow::Result<ClusterHealthFacts> {
         registration_warnings,
         mixed_group_warnings,
         throttles,
+        carrying_brokers,
         differences: admin
             .differences()
             .await
