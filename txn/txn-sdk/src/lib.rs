@@ -65,8 +65,8 @@
 //! * It does not hold if a statement of yours ends a [`Transaction`], or if you
 //!   continue after a deadlock on MySQL or MariaDB.
 //! * Call [`TxnProducer::shutdown`] before the process exits. Otherwise the last messages wait for a checkback.
-//! * The broker keeps messages and dead letters for `fileReservedTime`, 72 hours by default. What is not consumed by then is
-//!   deleted. The broker warns before, in its log, its metrics and its console.
+//! * Checkback's broker keeps a message until each group that reads its topic has finished it, unless an operator chooses
+//!   otherwise. Apache's broker deletes it after `fileReservedTime`, 72 hours by default, even if it is unread.
 //! * If a background task of the SDK panics, its producer or consumer stops, and returns a [`TaskPanicError`] from then on.
 //!   The SDK never exits the process. A panic in a handler only fails its delivery.
 //!

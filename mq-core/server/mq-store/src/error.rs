@@ -114,14 +114,15 @@ pub enum AppendError {
     TopicName { group: usize, topic: String },
     #[error(
         "{full}. The remaining space is a reserve for verdicts and acknowledgements. Messages are accepted again once \
-         {needed_bytes} bytes are free (one log file plus minFreeDiskBytes): free disk space, lower fileReservedTime, or set \
-         cleanFileForciblyEnable=true to delete the oldest messages even if they are unread"
+         {needed_bytes} bytes are free (one log file plus minFreeDiskBytes): free disk space, lower fileReservedTime to \
+         delete the messages that no group keeps, or set cleanFileForciblyEnable=true to delete the oldest messages even if \
+         they are unread"
     )]
     ReserveReached { full: DiskFull, needed_bytes: u64 },
     #[error(
         "the disk is full on too many in-sync replicas. Their remaining space is a reserve for verdicts and acknowledgements. \
          Messages are accepted again once they have room for one log file plus minFreeDiskBytes: free disk space there, or \
-         lower fileReservedTime"
+         lower fileReservedTime to delete the messages that no group keeps"
     )]
     ReplicasFull,
     #[error("the store is closed")]

@@ -401,16 +401,19 @@ const FILES: &[Setting] = &[
     .help("The entries of an index file."),
     setting("fileReservedTime", "72", AtOnce, &ConfigField(|c| &mut c.live.file_reserved_time, HOURS))
         .shared(Retention)
-        .help("The broker keeps messages for this time. With a tier, `tieredStoreFileReservedTime` does that."),
+        .help(
+            "The broker keeps messages for this time. It keeps one for longer while a group has not finished it. With a \
+         tier, `tieredStoreFileReservedTime` does that.",
+        ),
     setting("deleteWhen", "04", AtOnce, &ConfigField(|c| &mut c.live.delete_hours, HOURS_OF_THE_DAY))
-        .help("The broker deletes messages older than `fileReservedTime` at these hours, local time."),
+        .help("The broker deletes expired files at these hours, local time."),
     setting("diskMaxUsedSpaceRatio", "75", AtOnce, &ConfigField(|c| &mut c.live.max_used_disk_percent, USED_DISK))
         .help(
-            "On a fuller disk, the broker deletes messages older than `fileReservedTime` at any hour. A value \
+            "On a fuller disk, the broker deletes expired files at any hour. A value \
          below 10 or above 95 counts as that limit.",
         ),
     setting("cleanFileForciblyEnable", "false", AtOnce, &ConfigField(|c| &mut c.live.clean_forcibly, BoolCodec)).help(
-        "On a nearly full disk, the broker deletes messages younger than `fileReservedTime`, even unread ones, \
+        "On a nearly full disk, the broker deletes its oldest messages, even young or unread ones, \
          instead of rejecting sends. RocketMQ's default is true.",
     ),
     setting("cleanResourceInterval", "10000", NextStart, &ConfigField(|c| &mut c.clean_interval, MILLISECONDS))
@@ -537,9 +540,9 @@ const TIER: &[Setting] = &[
     )
     .shared(Retention)
     .help(
-        "The archive keeps messages for this time, unless their topic's `reserve.time` has a number of hours \
-         above 0. Without it, the time is 720 hours, or `fileReservedTime` if that is longer. RocketMQ's \
-         default is 72.",
+        "The archive keeps messages for this time, and longer while a consumer group has not finished them, unless \
+         their topic's `reserve.time` has a number of hours above 0. Without it, the time is 720 hours, or \
+         `fileReservedTime` if that is longer. RocketMQ's default is 72.",
     ),
     setting("tieredStoreLocalReservedTime", "600", NextStart, &ConfigField(|c| &mut c.tier.local_retention, SECONDS))
         .help(
