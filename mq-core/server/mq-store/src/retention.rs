@@ -12,6 +12,8 @@ use crate::record_reader::LogScanItem;
 pub struct OldestSegment {
     pub base: LogOffset,
     pub end: LogOffset,
+    /// The store time of the file's first message, or `closed_at` if that is unknown.
+    pub opened_at: UnixMillis,
     /// The store time of the first message behind the file. Nothing in the file is younger.
     pub closed_at: UnixMillis,
 }
@@ -25,7 +27,16 @@ impl StoreCore {
             return Ok(None);
         }
         let closed_at = self.closed_at(end, visible, now)?;
-        Ok(Some(OldestSegment { base: LogOffset(base), end: LogOffset(end), closed_at }))
+        let opened_at = self.opened_at(base, visible, now)?.unwrap_or(closed_at);
+        Ok(Some(OldestSegment { base: LogOffset(base), end: LogOffset(end), opened_at, closed_at }))
+    }
+
+    /// `None`: the file's first message is unreadable, or its time is in the future.
+    fn opened_at(&self, base: u64, visible: LogOffset, now: UnixMillis) -> Result<Option<UnixMillis>, DiskError> {
+        Ok(match self.read_with_damage(LogOffset(base), visible)? {
+            (LogScanItem::Record(first), _) if first.store_timestamp <= now => Some(first.store_timestamp),
+            _ => None,
+        })
     }
 
     /// Returns [`OldestSegment::closed_at`] of the file that ends at `end`.
@@ -33,10 +44,8 @@ impl StoreCore {
         // If the first message behind the file cannot be read, that of a later file gives an upper limit. On a full
         // disk there may never be a later file, so the last message does. A time in the future is skipped too, because
         // it comes from a clock that was ahead. So is a time before the file's first message: that clock was behind.
-        let opened_at = match self.read_with_damage(LogOffset(end - self.segments.segment_bytes), visible)? {
-            (LogScanItem::Record(first), _) if first.store_timestamp <= now => first.store_timestamp,
-            _ => UnixMillis(i64::MIN),
-        };
+        let opened_at =
+            self.opened_at(end - self.segments.segment_bytes, visible, now)?.unwrap_or(UnixMillis(i64::MIN));
         for next in self.segments.bases().into_iter().map(LogOffset).filter(|next| next.0 >= end && *next < visible) {
             if let (LogScanItem::Record(next), _) = self.read_with_damage(next, visible)?
                 && (opened_at..=now).contains(&next.store_timestamp)

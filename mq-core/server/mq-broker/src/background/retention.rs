@@ -139,7 +139,7 @@ fn report_holders(
 }
 
 fn remove(broker: &Broker, input: &RetentionInput, reason: RemovalReason) -> Result<(), ReadError> {
-    let OldestSegment { base: file, end, closed_at: until } = input.segment;
+    let OldestSegment { base: file, end, closed_at: until, .. } = input.segment;
     match reason {
         RemovalReason::Archived => info!(%file, %until, "an archived file of the log is removed"),
         RemovalReason::Expired => info!(%file, %until, "messages older than fileReservedTime are removed"),
@@ -202,6 +202,7 @@ fn renew_pins(
             }
         }
         _ if rules.deletes_expired(local_hour(now), is_manual, usage) => expired_until,
+        _ if store.oldest_segment()?.is_some_and(|oldest| rules.is_late(oldest, now)) => expired_until,
         _ => return Ok(()),
     };
     if end <= store.min_local() || !broker.replication.leads() {

@@ -406,7 +406,7 @@ const FILES: &[Setting] = &[
          tier, `tieredStoreFileReservedTime` does that.",
         ),
     setting("deleteWhen", "04", AtOnce, &ConfigField(|c| &mut c.live.delete_hours, HOURS_OF_THE_DAY))
-        .help("The broker deletes expired files at these hours, local time."),
+        .help("The broker deletes expired files at these hours, local time, and at any hour once a message is a day late."),
     setting("diskMaxUsedSpaceRatio", "75", AtOnce, &ConfigField(|c| &mut c.live.max_used_disk_percent, USED_DISK))
         .help(
             "On a fuller disk, the broker deletes expired files at any hour. A value \

@@ -10,6 +10,9 @@ use crate::background::pins::{LogPin, PinKind};
 use crate::broker::retention_state::MAX_DRIFT;
 use crate::config::DeleteHours;
 
+/// An expired file waits for `deleteWhen` only until its first message has been expired this long.
+const MAX_DELAY: Duration = Duration::from_secs(24 * 3600);
+
 #[derive(Debug)]
 pub(super) struct RetentionRules {
     pub(super) reserved: Duration,
@@ -34,6 +37,10 @@ impl RetentionRules {
     /// Returns true if a broker without the tier deletes expired files now.
     pub(super) fn deletes_expired(&self, hour: u32, is_manual: bool, usage: DiskUsage) -> bool {
         self.hours.has(hour) || is_manual || self.needs_room(usage)
+    }
+
+    pub(super) fn is_late(&self, segment: OldestSegment, now: UnixMillis) -> bool {
+        segment.opened_at.plus(self.reserved).plus(MAX_DELAY) <= now
     }
 
     fn is_full(&self, usage: DiskUsage) -> bool {
@@ -118,7 +125,11 @@ fn decide_at(rules: &RetentionRules, input: &RetentionInput, now: UnixMillis) ->
     let needs_room = rules.needs_room(input.usage);
     let is_due = match rules.local_reserved {
         Some(local) => is_expired || needs_room || closed_at.plus(local) <= input.wall,
-        None => is_expired && rules.deletes_expired(input.hour, input.is_manual, input.usage),
+        None => {
+            is_expired
+                && (rules.deletes_expired(input.hour, input.is_manual, input.usage)
+                    || rules.is_late(input.segment, now))
+        }
     };
     let action = if is_due && rules.local_reserved.is_none() {
         removal(RemovalReason::Expired, input)
@@ -186,7 +197,12 @@ mod tests {
             }
             let wall = UnixMillis(0).plus(Duration::from_secs_f64(case.value("age").unwrap()));
             let input = RetentionInput {
-                segment: OldestSegment { base: LogOffset(0), end: LogOffset(100), closed_at: UnixMillis(0) },
+                segment: OldestSegment {
+                    base: LogOffset(0),
+                    end: LogOffset(100),
+                    opened_at: UnixMillis(0).minus(Duration::from_secs(case.value("span").unwrap_or(0))),
+                    closed_at: UnixMillis(0),
+                },
                 pins,
                 archived_until: case.value("archived").unwrap_or_default(),
                 trusted_now: wall.minus(Duration::from_secs(case.value("jump").unwrap_or(0))),
