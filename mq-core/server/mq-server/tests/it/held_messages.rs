@@ -27,20 +27,32 @@ struct StoppedGroup {
 
 impl StoppedGroup {
     fn start(directory: &Path) -> Self {
+        let mut broker = Self::open(directory, 0);
+        for command in ["topic create orders --queues 1", "topic create logs --queues 1", "group create packers"] {
+            broker.cli.json(command);
+        }
+        broker.client.commit("packers", "orders", 0);
+        broker
+    }
+
+    fn open(directory: &Path, min_free_bytes: u64) -> Self {
         let conf = directory.join("broker.conf");
         let settings = format!(
-            "fileReservedTime=0\nmappedFileSizeCommitLog={FILE_BYTES}\ncleanResourceInterval=50\n\
-             metricsExporterType=PROM\nmetricsPromExporterPort=0\n"
+            "fileReservedTime=0\nmappedFileSizeCommitLog={FILE_BYTES}\nminFreeDiskBytes={min_free_bytes}\n\
+             cleanResourceInterval=50\nmetricsExporterType=PROM\nmetricsPromExporterPort=0\n"
         );
         std::fs::write(&conf, settings).unwrap();
         let mq = MqProcess::up(&directory.join("store"), &["-c", conf.to_str().unwrap()]);
         let cli = AdminCli { name_server: mq.address("name server").to_string() };
-        for command in ["topic create orders --queues 1", "topic create logs --queues 1", "group create packers"] {
-            cli.json(command);
-        }
-        let mut client = WireClient::connect(mq.broker());
-        client.commit("packers", "orders", 0);
+        let client = WireClient::connect(mq.broker());
         Self { mq, cli, client }
+    }
+
+    /// Restarts the broker with a reserve that leaves no room for another file.
+    fn restart_with_full_disk(self, directory: &Path) -> Self {
+        assert!(self.mq.stop().success());
+        let disk = rustix::fs::statvfs(directory).unwrap();
+        Self::open(directory, disk.f_blocks * disk.f_frsize - FILE_BYTES)
     }
 
     /// Returns the broker's rejection, if there is one.
@@ -87,13 +99,9 @@ impl StoppedGroup {
         series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
     }
 
-    /// Leaves no room for another file, and returns the first rejection of a send that contains `verb`.
-    fn fill_disk(&mut self, directory: &Path, verb: &str) -> String {
-        let disk = rustix::fs::statvfs(directory).unwrap();
-        self.cli.json(&format!("broker set minFreeDiskBytes={}", disk.f_blocks * disk.f_frsize - FILE_BYTES));
-        eventually_blocking("a send is rejected", || {
-            self.try_send("orders").filter(|rejection| rejection.contains(verb))
-        })
+    /// Sends until a rejection names this command, and returns that rejection.
+    fn rejection_with(&mut self, command: &str) -> String {
+        eventually_blocking(command, || self.try_send("orders").filter(|rejection| rejection.contains(command)))
     }
 
     /// Runs the command of `mq admin` that a text gives in backticks, and confirms it.
@@ -146,7 +154,8 @@ fn command_in_the_rejection_of_a_full_disk_releases_the_messages_of_a_stopped_gr
     let directory = tempfile::tempdir().unwrap();
     let mut broker = StoppedGroup::start(directory.path());
     broker.send("orders", MESSAGES);
-    let rejection = broker.fill_disk(directory.path(), "group update");
+    let mut broker = broker.restart_with_full_disk(directory.path());
+    let rejection = broker.rejection_with("group update");
     broker.follow(&rejection);
     eventually_blocking("the messages are deleted", || broker.first_offset_after_cleaning() > 0);
 }
@@ -156,8 +165,9 @@ fn command_in_the_rejection_of_a_full_disk_releases_only_the_topic_that_a_runnin
     let directory = tempfile::tempdir().unwrap();
     let mut broker = StoppedGroup::start(directory.path());
     broker.send("orders", MESSAGES);
+    let mut broker = broker.restart_with_full_disk(directory.path());
     broker.client.subscribe("packers", "logs");
-    let rejection = broker.fill_disk(directory.path(), "group unsubscribe");
+    let rejection = broker.rejection_with("group unsubscribe");
     broker.follow(&rejection);
     eventually_blocking("the messages are deleted", || broker.first_offset_after_cleaning() > 0);
     assert_eq!(broker.wait_until_held(false)["keeps_unfinished"], true);
