@@ -7,9 +7,11 @@ use std::time::Duration;
 use mq_admin::{RelaySurvey, RelayedOutbox};
 use mq_protocol::body::{GroupSummary, HalfMessageRow, KnownOutbox, OutboxRowState};
 use mq_protocol::cluster::{BrokerRecord, BrokerState, ClusterView};
+use mq_protocol::retention::HeldMessages;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::held::release_command;
 use super::nodes::{BrokerNodeRow, NodeStatus};
 use crate::command_lines::CommandLineFactory;
 
@@ -52,11 +54,13 @@ pub(crate) struct AttentionItem {
     broker: Option<String>,
     /// A consumer group. For `pendingLong`, relays and outboxes, it is a producer group.
     group: Option<String>,
+    /// The topics whose messages the group holds beyond the retention.
+    topics: Vec<String>,
     /// The name of a relay's database, or its id if no relay is there to name it.
     database: Option<String>,
     /// A key by which `mq explain` finds the message.
     key: Option<String>,
-    /// Messages, rows, percent of the disk, bytes that a replica or the archive lacks, failed reads, or seconds that timers are late.
+    /// Messages, rows, percent of the disk, bytes that are held or missing, failed reads, or seconds that timers are late.
     count: Option<u64>,
     /// The time of the oldest message or row that waits, or the last heartbeat of a missing relay.
     since: Option<i64>,
@@ -84,6 +88,8 @@ enum AttentionKind {
     GroupUnserved,
     Stuck,
     RowWaiting,
+    MessagesHeld,
+    TopicAbandoned,
     DeadLetters,
     NoConsumer,
     Throttled,
@@ -116,6 +122,7 @@ impl AttentionItem {
             severity,
             broker: None,
             group: None,
+            topics: Vec::new(),
             database: None,
             key: None,
             count: None,
@@ -177,6 +184,7 @@ pub(super) fn attention(facts: &AttentionInputs, lines: &CommandLineFactory) -> 
         items.extend(archive_items(nodes, facts.now, lines));
     }
     items.extend(facts.groups.iter().flat_map(|group| group_items(group, facts, lines)));
+    items.extend(facts.groups.iter().flat_map(|group| held_items(group, lines)));
     items.extend(relay_items(&facts.relays, lines));
     items.extend(outbox_items(facts, lines));
     items.extend(unlisted_backlog_items(facts, lines));
@@ -374,6 +382,24 @@ fn unlisted_backlog_items(facts: &AttentionInputs, lines: &CommandLineFactory) -
                 items.push(item(AttentionKind::RowWaiting, waiting_rows));
             }
         }
+    }
+    items
+}
+
+/// Has an item for each topic that a running group has left, and one for all other topics that the group holds.
+fn held_items(group: &GroupSummary, lines: &CommandLineFactory) -> Vec<AttentionItem> {
+    let item = |kind, held: &[&HeldMessages]| AttentionItem {
+        group: Some(group.name.clone()),
+        topics: held.iter().map(|held| held.topic.clone()).collect(),
+        count: Some(held.iter().map(|held| held.bytes).sum()),
+        detail: held.first().map(|held| release_command(&group.name, held, lines)),
+        ..AttentionItem::new(kind, lines.admin("group show").argument(&group.name).end())
+    };
+    let (abandoned, others): (Vec<&HeldMessages>, Vec<&HeldMessages>) =
+        group.held.iter().partition(|held| held.is_abandoned);
+    let mut items: Vec<_> = abandoned.chunks(1).map(|held| item(AttentionKind::TopicAbandoned, held)).collect();
+    if !others.is_empty() {
+        items.push(item(AttentionKind::MessagesHeld, others.as_slice()));
     }
     items
 }

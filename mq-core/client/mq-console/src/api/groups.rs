@@ -13,6 +13,7 @@ use mq_protocol::topic::{self, is_system_group};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::held::HeldTopic;
 use super::members::{self, ConsumerGroupMember};
 use super::{ConfirmationBody, GroupPath};
 use crate::console::Console;
@@ -50,6 +51,8 @@ pub(crate) struct Group {
     out_per_second: f64,
     /// The dead letters that no operator has resent or dismissed.
     dead_letters: u64,
+    /// The unread messages and open dead letters that are not kept for the group, and expire soon. Apache's brokers report 0.
+    expiring: u64,
 }
 
 pub(crate) async fn list(
@@ -80,6 +83,7 @@ pub(crate) async fn list(
         waiting_since: group.waiting_since,
         out_per_second: group.rate,
         dead_letters: group.open_dead_letters,
+        expiring: group.expiring + group.expiring_dead_letters,
     })))
 }
 
@@ -111,6 +115,7 @@ pub(crate) struct GroupDetails {
     orderly: bool,
     /// The dead letters that no operator has resent or dismissed.
     dead_letters: u64,
+    held: Vec<HeldTopic>,
     queues: Table<GroupQueueProgress>,
     members: Table<ConsumerGroupMember>,
 }
@@ -161,6 +166,7 @@ pub(crate) async fn details(
         lite: progress.lite_parent.as_ref() == Some(&of.queue.topic),
     };
     let line = |words| console.lines.admin(words).argument(&group).end();
+    let held = admin.held_messages(&console.masters().await?, &group).await?;
     Ok(Json(GroupDetails {
         name: group.clone(),
         lag: progress.queues.iter().map(QueueProgress::lag).sum(),
@@ -168,6 +174,7 @@ pub(crate) async fn details(
         retries: Some(settings.retry_max_times).filter(|retries| *retries >= 0),
         orderly: settings.consume_message_orderly,
         dead_letters,
+        held: held.into_iter().map(|topic| HeldTopic::new(&group, topic, &console.lines)).collect(),
         queues: Table { rows: progress.queues.iter().map(row).collect(), command: line("group progress") },
         members: Table { rows: members, command: line("group status") },
     }))

@@ -4,6 +4,7 @@ mod attention;
 pub(crate) mod brokers;
 pub(crate) mod dead_letters;
 pub(crate) mod groups;
+mod held;
 mod members;
 pub(crate) mod message_list;
 pub(crate) mod messages;

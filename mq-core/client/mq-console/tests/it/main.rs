@@ -8,6 +8,7 @@ mod apache;
 mod browser;
 mod dead_letters;
 mod document;
+mod held_messages;
 mod incidents;
 mod lists;
 mod login;

@@ -95,6 +95,8 @@ function Forecast({ of, store }: Props) {
         )}
       </p>
     );
+  // Apache's broker keeps nothing for a group.
+  const losesAll = isForced || !of.replicas.rows.some(({ checkback }) => checkback);
   const size = bytes(of.fileBytes && files * of.fileBytes);
   const most = Number.isFinite(files)
     ? t(`${files} of ${count(of.files)} files, ${size}`, `${count(of.files)} 个文件中的 ${files} 个，共 ${size}`)
@@ -103,7 +105,7 @@ function Forecast({ of, store }: Props) {
     [t("At most", "最多删除"), most],
     [t("Messages from", "消息起始时间"), <Time key="from" at={store.oldestAt} />],
     [t("Messages until, at most", "消息最晚截至"), <Time key="until" at={until} />],
-    [t("Groups that may lose some", "可能丢失消息的消费组"), <Unconsumed key="groups" until={until} />],
+    [t("Groups that may lose some", "可能丢失消息的消费组"), <Unconsumed key="groups" {...{ until, losesAll }} />],
   ];
   if (halfMessages + timers > 0)
     facts.push([
@@ -120,10 +122,17 @@ function Forecast({ of, store }: Props) {
         showIcon
         role="note"
         type="warning"
-        title={t(
-          "The messages in these files are gone for good, also those that a group has not consumed.",
-          "这些文件中的消息将永久删除，包括尚未被消费的消息。",
-        )}
+        title={
+          losesAll
+            ? t(
+                "The messages in these files are gone for good, also those that a group has not consumed.",
+                "这些文件中的消息将永久删除，包括尚未被消费的消息。",
+              )
+            : t(
+                "The messages in these files are gone for good, except the unread messages and open dead letters that a group keeps.",
+                "这些文件中的消息将永久删除，但消费组保留的未消费消息和未处理死信除外。",
+              )
+        }
         description={
           isForced &&
           t(
@@ -136,14 +145,16 @@ function Forecast({ of, store }: Props) {
   );
 }
 
-/** Names the groups whose oldest waiting message, on any broker, was stored before `until`. */
-function Unconsumed({ until }: { until: number }) {
+/** Names the groups whose messages are not kept and expire, on any broker. With `losesAll`, no message before `until` is kept. */
+function Unconsumed({ until, losesAll }: { until: number; losesAll: boolean }) {
   const t = useText();
   const live = useResponse(["most lag"], () => api.GET("/api/groups", { params: { query: { sort: "lag" } } }));
+  const mayLose = ({ expiring, deadLetters, waitingSince }: Api["Group"]) =>
+    expiring > 0 || (losesAll && (deadLetters > 0 || (waitingSince ?? Infinity) <= until));
   return (
     <Loaded of={live}>
       {({ rows, next }) => {
-        const names = rows.filter(({ waitingSince }) => waitingSince && waitingSince <= until).map(({ name }) => name);
+        const names = rows.filter(mayLose).map(({ name }) => name);
         const mayBeMore = names.length > NAMED_GROUPS || (next && rows.every(({ lag }) => lag > 0));
         return [...names.slice(0, NAMED_GROUPS), ...(mayBeMore ? ["…"] : [])].join(", ") || t("none", "无");
       }}
@@ -157,11 +168,12 @@ function NoneRemoved({ broker }: { broker: string }) {
     <>
       <p>
         {t(
-          "No file was removed. A file stays while it holds a pending or parked half message, a delayed message or a timer, is younger than the retention time, or is not archived yet by a broker that has a tier. The files after it stay too, and so does the last file.",
-          "没有删除任何文件。文件中仍有未决或已挂起的半消息、延时消息或定时消息，文件尚未超过保留时间，或启用分层存储后文件尚未归档时，该文件不会被删除。它之后的文件和最后一个文件也会保留。",
+          "No file was removed. A file stays while it holds many messages that a group has not finished, a pending or parked half message, a delayed message or a timer, is younger than the retention time, or is not archived yet by a broker that has a tier. The files after it stay too, and so does the last file.",
+          "没有删除任何文件。文件中仍有大量消费组尚未处理完的消息、未决或已挂起的半消息、延时消息或定时消息，文件尚未超过保留时间，或启用分层存储后文件尚未归档时，该文件不会被删除。它之后的文件和最后一个文件也会保留。",
         )}
       </p>
       <p className="row">
+        <Link href={address(["groups"])}>{t("Open the groups", "查看消费组")}</Link>
         <Link href={address(["transactions"], { broker, state: "parked" })}>
           {t("Open the parked transactions", "查看挂起的事务")}
         </Link>

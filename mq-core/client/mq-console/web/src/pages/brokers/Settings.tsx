@@ -119,8 +119,8 @@ export function ChangeSetting({
               role="note"
               type="warning"
               title={t(
-                "A shorter time loses messages. The broker removes older files by itself, within seconds when the disk is full, also those with messages that no group has read. If you lower the time to make room, raise it again afterwards.",
-                "调低保留时间会丢失消息。Broker 会自动删除超过该时间的文件，磁盘已满时几秒内就会删除，即使其中的消息尚未被任何消费组消费。如果是为了腾出空间而调低，请在事后恢复。",
+                "A shorter time loses messages. The broker removes older files by itself, within seconds when the disk is full, also those with unread messages that no group keeps. Apache's broker keeps none. If you lower the time to make room, raise it again afterwards.",
+                "调低保留时间会丢失消息。Broker 会自动删除超过该时间的文件，磁盘已满时几秒内就会删除，包括没有消费组保留的未消费消息。Apache 的 Broker 不为消费组保留消息。如果是为了腾出空间而调低，请在事后恢复。",
               )}
             />
           )}

@@ -31,8 +31,8 @@ export function Store({ broker, of }: { broker: string; of: Api["BrokerDetails"]
           showIcon
           type="error"
           title={t(
-            "The disk has no room for another file beside the reserve minFreeDiskBytes. The broker rejects sends once three quarters of its last file are used.",
-            "扣除预留空间 minFreeDiskBytes 后，磁盘已没有空间创建新文件。最后一个文件用掉四分之三后，Broker 将拒绝发送。",
+            "The disk has no room for another file beside the reserve minFreeDiskBytes, or the rest is needed to acknowledge a backlog. The broker rejects sends at the latest once three quarters of its last file are used.",
+            "扣除预留空间 minFreeDiskBytes 后，磁盘已没有空间创建新文件，或剩余空间需用于确认堆积的消息。最迟在最后一个文件用掉四分之三后，Broker 将拒绝发送。",
           )}
           description={<FullDiskHelp />}
         />
@@ -62,8 +62,8 @@ function FullDiskHelp() {
     <>
       <p>
         {t(
-          "Free some of the disk, or delete old messages: lower the retention, remove the old files, and then raise the retention again. Sends go on by themselves.",
-          "请释放磁盘空间，或放弃旧消息：先调低保留时间，删除旧文件，再恢复保留时间。之后发送会自动恢复。",
+          "Free some of the disk, or delete old messages: lower the retention, remove the old files, and then raise the retention again. That frees no message that a group holds; the overview names such groups. Sends go on by themselves.",
+          "请释放磁盘空间，或放弃旧消息：先调低保留时间，删除旧文件，再恢复保留时间。这不会删除消费组保留的消息，概览页会列出这些消费组。之后发送会自动恢复。",
         )}
       </p>
       <p>

@@ -8,6 +8,7 @@ import { AlertCount, age, count, Name, text } from "../../ui/format";
 import { TimeSeries } from "../../ui/TimeSeries";
 import { TablePanel } from "../../ui/tables";
 import { DeleteGroup, PutGroup, Skip } from "./changes";
+import { Held } from "./Held";
 import { Members } from "./Members";
 import { Rate } from "./Rate";
 import { Reset } from "./Reset";
@@ -33,6 +34,7 @@ export function Group({ group }: { group: string }) {
         {(details) => (
           <>
             <Summary of={details} />
+            <Held of={details.held} />
             {session?.checkback && <Rate group={group} />}
             <TimeSeries of={{ group }} />
             <Queues of={details} />

@@ -28,6 +28,7 @@ function describe(item: Attention, now: number): AttentionText {
     address(["transactions"], { broker, state }),
     ["Open the transactions", "查看事务"],
   ];
+  const topics = item.topics.join(", ");
   const database = item.database ?? "";
   const toKey: AttentionText["link"] = item.key
     ? [address(["explain"], { key: item.key }), ["Explain it", "诊断"]]
@@ -48,8 +49,8 @@ function describe(item: Attention, now: number): AttentionText {
     diskFull: [
       ["Disk full", "磁盘已满"],
       [
-        `${broker} has no room for another file beside its reserve minFreeDiskBytes. Its disk is ${n} % full.`,
-        `扣除预留空间 minFreeDiskBytes 后，${broker} 已没有空间创建新文件，磁盘已用 ${n}%。`,
+        `${broker} has no room for another file beside minFreeDiskBytes and its reserve for acknowledgements. Its disk is ${n} % full.`,
+        `扣除 minFreeDiskBytes 和为消费确认预留的空间后，${broker} 已没有空间创建新文件，磁盘已用 ${n}%。`,
       ],
       toBroker,
     ],
@@ -85,8 +86,8 @@ function describe(item: Attention, now: number): AttentionText {
     noRetention: [
       ["No retention", "不保留消息"],
       [
-        `The retention of ${broker} is 0, so it may remove any full file, also with messages that no group has read. Raise fileReservedTime.`,
-        `${broker} 的保留时间为 0，任何写满的文件都可能被删除，即使其中的消息尚未被消费。请调高 fileReservedTime。`,
+        `The retention of ${broker} is 0, so it may remove any full file. Messages that no group keeps are then lost, even unread ones. Raise fileReservedTime.`,
+        `${broker} 的保留时间为 0，任何写满的文件都可能被删除。没有消费组保留的消息将会丢失，即使尚未被消费。请调高 fileReservedTime。`,
       ],
       toBroker,
     ],
@@ -174,19 +175,35 @@ function describe(item: Attention, now: number): AttentionText {
       [`Group ${group} has ${some("message")} in its dead-letter queue.`, `${group} 有 ${n} 条死信等待处理。`],
       [address(["dead-letters", group]), ["Open the dead letters", "查看死信"]],
     ],
+    messagesHeld: [
+      ["Messages held", "消息超期保留"],
+      [
+        `Group ${group} holds ${bytes(item.count)} of ${topics} beyond the retention. Let it catch up, and resend or dismiss its dead letters. To give the messages up, run:`,
+        `${group} 使 ${topics} 中的 ${bytes(item.count)} 消息超期保留。请尽快消费，并重发或忽略其死信。如需放弃这些消息，请运行：`,
+      ],
+      toGroup,
+    ],
+    topicAbandoned: [
+      ["Messages held", "消息超期保留"],
+      [
+        `Group ${group} is online but does not read ${topics}, and holds ${bytes(item.count)} of it beyond the retention. If it no longer needs that topic, run:`,
+        `${group} 在线但没有消费 ${topics}，使其中的 ${bytes(item.count)} 消息超期保留。如果不再需要该主题，请运行：`,
+      ],
+      toGroup,
+    ],
     expiring: [
       ["Expiring", "即将过期"],
       [
-        `Group ${group} has ${some("unread message")} that will be deleted soon. Let it catch up, or raise fileReservedTime.`,
-        `${group} 有 ${n} 条未消费的消息即将被删除。请尽快消费，或调高 fileReservedTime。`,
+        `Group ${group} has ${some("unread message")} that will be deleted soon, because the group keeps none, or the topic has its own retention or is a lite topic. Let it catch up, or raise the retention.`,
+        `${group} 有 ${n} 条未消费的消息即将被删除，因为该消费组不保留消息，或主题设有自己的保留时间，或属于轻量主题。请尽快消费，或调高保留时间。`,
       ],
       toGroup,
     ],
     deadLettersExpiring: [
       ["Expiring", "即将过期"],
       [
-        `Group ${group} has ${some("dead letter")} that will be deleted soon. Resend what you need, or raise fileReservedTime.`,
-        `${group} 有 ${n} 条死信即将被删除。请重发需要的消息，或调高 fileReservedTime。`,
+        `Group ${group} has ${some("dead letter")} that will be deleted soon, because the group keeps none, or its dead-letter topic has its own retention. Resend what you need, or raise the retention.`,
+        `${group} 有 ${n} 条死信即将被删除，因为该消费组不保留消息，或其死信主题设有自己的保留时间。请重发需要的消息，或调高保留时间。`,
       ],
       [address(["dead-letters", group]), ["Open the dead letters", "查看死信"]],
     ],
