@@ -20,13 +20,17 @@ use crate::retries::back;
 
 const FILE_BYTES: u64 = 256 << 10;
 
-/// Starts a broker with small files, on a disk that has room for a few of them.
 async fn start() -> (CrashBackend, BrokerEnv, TestBroker, Client) {
+    start_with("").await
+}
+
+/// Starts a broker with small files and `more` settings, on a disk that has room for a few files.
+pub(crate) async fn start_with(more: &str) -> (CrashBackend, BrokerEnv, TestBroker, Client) {
     let disk = CrashBackend::new();
     let env = BrokerEnv::on(Arc::new(disk.clone()));
     let settings = format!(
         "mappedFileSizeCommitLog={FILE_BYTES}\nminFreeDiskBytes={FILE_BYTES}\nmessageIndexEnable=false\n\
-         recallMessageEnable=true"
+         recallMessageEnable=true\n{more}"
     );
     let broker = env.start_with(|config| drop(config.apply(&settings).unwrap())).await;
     // With room for a whole number of files, the last one would fit only until the store writes its queue files in the
@@ -38,7 +42,7 @@ async fn start() -> (CrashBackend, BrokerEnv, TestBroker, Client) {
 }
 
 /// Sends until not even the smallest message is accepted. Returns the last error.
-async fn fill(client: &mut Client) -> String {
+pub(crate) async fn fill(client: &mut Client) -> String {
     for bytes in [16 << 10, 1 << 10, 1] {
         let mut sent = 0;
         while client.call(SendBuilder::to("filler").body(vec![7; bytes]).command()).await.code == response::SUCCESS {

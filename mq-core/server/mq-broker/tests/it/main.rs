@@ -32,6 +32,7 @@ mod load;
 mod long_life;
 mod member_filters;
 mod metrics;
+mod needed;
 mod node_certificates;
 mod other_languages;
 mod pop;

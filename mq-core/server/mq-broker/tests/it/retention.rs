@@ -8,7 +8,7 @@ use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{GetMinOffset, OffsetResponse, UpdateConsumerOffset};
 use mq_protocol::ids::QueueId;
-use mq_protocol::sys_flag::TRANSACTION_ROLLBACK;
+use mq_protocol::sys_flag::{TRANSACTION_COMMIT, TRANSACTION_ROLLBACK};
 use mq_store::Clock;
 use mq_test_support::{equal, eventually, matching};
 
@@ -76,16 +76,21 @@ pub(crate) fn metric(broker: &TestBroker, name: &str) -> u64 {
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
-/// Returns the expiring messages and dead letters of group `g`, as the console gets them.
-async fn expiring(client: &mut Client) -> (u64, u64) {
+/// Returns what the console gets about a group.
+pub(crate) async fn summary(client: &mut Client, name: &str) -> GroupSummary {
     let response = pop::call_ok(client, Command::request(request::LIST_GROUPS)).await;
     let groups: Vec<GroupSummary> = from_json("groups", &response.body).unwrap();
-    let group = groups.iter().find(|group| group.name == "g").unwrap();
+    groups.into_iter().find(|group| group.name == name).unwrap()
+}
+
+/// Returns the expiring messages and dead letters of group `g`.
+async fn expiring(client: &mut Client) -> (u64, u64) {
+    let group = summary(client, "g").await;
     (group.expiring, group.expiring_dead_letters)
 }
 
 #[tokio::test]
-async fn unread_messages_and_dead_letters_are_reported_before_they_expire_and_counted_afterwards() {
+async fn unfinished_messages_that_are_not_kept_are_reported_before_they_expire_and_counted_afterwards() {
     let env = BrokerEnv::new();
     let broker = env.start_with(manual_cleanup).await;
     let mut client = broker.connect().await;
@@ -102,6 +107,7 @@ async fn unread_messages_and_dead_letters_are_reported_before_they_expire_and_co
         bname: None,
     };
     pop::call_ok(&mut client, Command::request_with(request::UPDATE_CONSUMER_OFFSET, &commit)).await;
+    crate::throttle::change(&mut client, "+keep.unfinished", "false").await;
     // A pause must not hide the warning.
     crate::throttle::change(&mut client, "+consume.paused", "true").await;
 
@@ -177,30 +183,32 @@ async fn a_restart_of_an_idle_broker_does_not_postpone_expiry() {
 }
 
 #[tokio::test]
-async fn a_pending_half_message_and_an_undelivered_message_keep_their_files_until_they_are_done() {
+async fn a_large_half_message_and_a_large_undelivered_message_keep_their_files_until_they_are_done() {
+    // Three files expire with each message, which is larger than a quarter of them. So copying it does not pay.
+    let large = |topic| SendBuilder::to(topic).body(vec![7; 13_000]);
     let env = BrokerEnv::new();
     let broker = env.start_with(manual_cleanup).await;
     let mut client = broker.connect().await;
-    let half = client.send(SendBuilder::to("T").half("key")).await;
-    fill(&mut client, 60).await;
+    let half = client.send(large("T").half("key")).await;
+    fill(&mut client, 40).await;
     env.clock.advance(HOUR);
     assert_eq!(clean(&mut client).await, 0, "the half is in the first file");
     let ended = client.call(end(&half, "producers", TRANSACTION_ROLLBACK)).await;
     assert_eq!(ended.code, response::SUCCESS, "{:?}", ended.remark);
     assert!(clean(&mut client).await > 2);
 
-    client.send(SendBuilder::to("later").property("DELAY", "18")).await;
-    fill(&mut client, 60).await;
+    client.send(large("later").property("DELAY", "18")).await;
+    fill(&mut client, 40).await;
     env.clock.advance(HOUR + HOUR / 2);
     let removed = clean(&mut client).await;
     let before = min_offset(&mut client).await;
-    assert!(removed < 2 && before <= 61, "{removed} files, up to the one with the delayed message: {before}");
+    assert!(removed < 2 && before <= 41, "{removed} files, up to the one with the delayed message: {before}");
     env.clock.advance(HOUR);
     let delivered = client.pull(PullBuilder::new("later", 0, 0).waiting(ENDLESS_HOLD)).await;
     assert_eq!(delivered.len(), 1);
     eventually("the files are deleted", async || {
         clean(&mut client).await;
-        matching(min_offset(&mut client).await, |min| *min > 61)
+        matching(min_offset(&mut client).await, |min| *min > 41)
     })
     .await;
 
@@ -211,6 +219,36 @@ async fn a_pending_half_message_and_an_undelivered_message_keep_their_files_unti
     let ended = client.call(end(&half, "producers", TRANSACTION_ROLLBACK)).await;
     assert_eq!(ended.code, response::SUCCESS, "transactions go on above the new begin: {:?}", ended.remark);
     broker.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_half_message_and_a_delayed_message_outlive_their_file_and_are_published_once() {
+    let env = BrokerEnv::new();
+    let broker = env.start_with(manual_cleanup).await;
+    let mut client = broker.connect().await;
+    let half = client.send(SendBuilder::to("paid").half("key")).await;
+    client.send(SendBuilder::to("later").property("DELAY", "18").body("first")).await;
+    fill(&mut client, 60).await;
+    env.clock.advance(HOUR);
+    eventually("their file is deleted", async || clean(&mut client).await > 0).await;
+    broker.stop().await.unwrap();
+
+    let broker = env.start_with(manual_cleanup).await;
+    let mut client = broker.connect().await;
+    pop::call_ok(&mut client, end(&half, "producers", TRANSACTION_COMMIT)).await;
+    assert_eq!((client.max_offset("paid", 0).await, client.max_offset("later", 0).await), (1, 0));
+    // A second delivery would come before this message.
+    client.send(SendBuilder::to("later").property("TIMER_DELAY_SEC", "7200").body("last")).await;
+    env.clock.advance(HOUR * 3);
+    let mut client = broker.connect().await;
+    eventually("both are delivered", async || {
+        env.clock.advance(Duration::from_secs(1));
+        client.max_offset("later", 0).await >= 2
+    })
+    .await;
+    let (.., mut bodies) = pulled(&client.call(PullBuilder::new("later", 0, 0).command()).await);
+    bodies.sort();
+    assert_eq!(bodies, ["first", "last"]);
 }
 
 #[tokio::test]
@@ -375,7 +413,7 @@ async fn files_expire_on_time_after_a_clock_that_was_ahead_is_corrected() {
 }
 
 #[tokio::test]
-async fn a_popped_message_keeps_its_file_until_it_can_no_longer_be_renewed() {
+async fn a_popped_message_outlives_its_file_and_comes_again_when_it_can_no_longer_be_renewed() {
     let env = BrokerEnv::new();
     let broker = env.start_with(manual_cleanup).await;
     let mut client = pop::member(&broker).await;
@@ -386,12 +424,12 @@ async fn a_popped_message_keeps_its_file_until_it_can_no_longer_be_renewed() {
     for _ in 0..3 {
         held = held.changed(&pop::call_ok(&mut client, held.change(HOUR * 12)).await);
         env.clock.advance(HOUR * 11);
-        assert_eq!(clean(&mut client).await, 0);
+        clean(&mut client).await;
+        assert!(min_offset(&mut client).await > 40);
     }
     assert_eq!(client.call(held.change(HOUR * 12)).await.code, response::NO_MESSAGE);
     env.clock.advance(HOUR * 2);
     assert_eq!(pop::popped(&mut client, &pop_request).await[0].body(), "held");
-    eventually("a file is deleted", async || clean(&mut client).await > 0).await;
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mq_store::backend::CrashBackend;
 
 use super::*;
+use crate::needed::pop_all;
 use crate::retention::{HOUR, MANUAL_CLEANUP, clean, fill};
 
 #[tokio::test]
@@ -165,7 +166,6 @@ async fn a_message_whose_file_expires_after_the_pop_can_be_renewed_and_acknowled
         client.send(SendBuilder::to(topic)).await;
     }
     fill(&mut client, 40).await;
-    // Pops keep no file that expired so long ago.
     env.clock.advance(HOUR * 26);
     let plain = popped(&mut client, &pop("g", "plain")).await;
     let ordered = popped(&mut client, &in_order(pop("g", "ordered"))).await;
@@ -182,18 +182,18 @@ async fn a_message_whose_file_expires_after_the_pop_can_be_renewed_and_acknowled
 }
 
 #[tokio::test]
-async fn a_popped_message_keeps_its_file_although_an_earlier_one_in_flight_has_expired() {
+async fn popped_messages_come_again_however_long_their_files_have_been_expired() {
     let env = BrokerEnv::new();
     let broker = env.start_with(|config| assert_eq!(config.apply(MANUAL_CLEANUP).unwrap(), [])).await;
     let mut client = member(&broker).await;
     // At the pop, the first file has been expired for 25 hours and the second for 23.
-    for (body, pause) in [("expired", HOUR * 2), ("kept", HOUR * 24)] {
+    for (body, pause) in [("first", HOUR * 2), ("second", HOUR * 24)] {
         client.send(SendBuilder::to("popped").body(body)).await;
         fill(&mut client, 40).await;
         env.clock.advance(pause);
     }
-    assert_eq!(bodies(&popped(&mut client, &pop("g", "popped")).await), ["expired", "kept"]);
+    assert_eq!(bodies(&popped(&mut client, &pop("g", "popped")).await), ["first", "second"]);
     assert!(clean(&mut client).await > 0);
     env.clock.advance(INVISIBLE);
-    assert_eq!(bodies(&popped(&mut client, &waiting(pop("g", "popped"))).await), ["kept"]);
+    assert_eq!(pop_all(&mut client, "g", "popped", 2).await, ["first", "second"]);
 }

@@ -1,7 +1,7 @@
 //! Tests of the archive in object storage, and what they share: a broker with small files on a bucket that can fail.
 
 mod accepted_loss;
-mod read;
+pub(crate) mod read;
 mod renewal;
 mod restore;
 mod upload;

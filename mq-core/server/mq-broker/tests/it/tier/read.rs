@@ -32,7 +32,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Creates groups, and sends the messages 0 to 5 to topic `T`, a second apart. Returns their log offsets.
-async fn prepare(env: &BrokerEnv, client: &mut Client) -> Vec<LogOffset> {
+pub(crate) async fn prepare(env: &BrokerEnv, client: &mut Client) -> Vec<LogOffset> {
     let by_time = format!("timestamp:{}", START.plus(3 * SECOND).0);
     for (name, from) in [
         ("g", None),
@@ -119,7 +119,7 @@ fn outcome(response: &Command) -> String {
     format!("{} {:?} {bodies:?}", response.code, fields.map(|name| response.ext.get(name)))
 }
 
-async fn outcomes(client: &mut Client, places: &[LogOffset]) -> Vec<(&'static str, String)> {
+pub(crate) async fn outcomes(client: &mut Client, places: &[LogOffset]) -> Vec<(&'static str, String)> {
     let mut outcomes = Vec::new();
     for (name, _, read) in reads(places) {
         outcomes.push((name, outcome(&call_ok(client, read).await)));
@@ -127,7 +127,7 @@ async fn outcomes(client: &mut Client, places: &[LogOffset]) -> Vec<(&'static st
     outcomes
 }
 
-async fn local_outcomes() -> Vec<(&'static str, String)> {
+pub(crate) async fn local_outcomes() -> Vec<(&'static str, String)> {
     let env = BrokerEnv::new();
     let broker = env.start_with(|config| config.live.property_filter = true).await;
     let mut client = broker.connect().await;
@@ -140,7 +140,7 @@ async fn min_offset(client: &mut Client) -> u64 {
 }
 
 /// Asserts that the messages of [`prepare`] are found neither by a pull, nor by key, nor by id.
-async fn assert_hidden(client: &mut Client, places: &[LogOffset]) {
+pub(crate) async fn assert_hidden(client: &mut Client, places: &[LogOffset]) {
     assert_eq!(min_offset(client).await, 6);
     let (code, next, ..) = pulled(&client.call(PullBuilder::new("T", 0, 0).command()).await);
     assert_eq!((code, next), (response::PULL_OFFSET_MOVED, 6));

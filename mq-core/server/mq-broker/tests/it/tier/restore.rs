@@ -37,7 +37,7 @@ fn config_of(env: &BrokerEnv, settings: &str) -> BrokerConfig {
 
 impl TierEnv {
     /// Returns a machine with an empty disk, which shares this one's clock and bucket.
-    fn with_empty_disk(&self) -> Self {
+    pub(crate) fn with_empty_disk(&self) -> Self {
         Self { env: BrokerEnv { clock: self.env.clock.clone(), ..BrokerEnv::new() }, bucket: self.bucket.clone() }
     }
 
@@ -47,7 +47,7 @@ impl TierEnv {
         Box::pin(restore_on(self.env.backend.clone(), &config, options)).await
     }
 
-    async fn restore_to_end(&self) -> RestoreReport {
+    pub(crate) async fn restore_to_end(&self) -> RestoreReport {
         self.restore_with("", RestoreOptions::default()).await.unwrap()
     }
 }
