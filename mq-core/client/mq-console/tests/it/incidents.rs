@@ -272,12 +272,12 @@ async fn a_full_disk_whose_old_files_are_needed_says_so_and_takes_messages_again
     let (console, _cluster) = TestConsole::start(options, 1).await;
     let send = async || {
         let body: Vec<u8> = (0..3000_u32).map(|number| number as u8).collect();
-        console.producer.send(Message::new(TOPIC, body)).await
+        // The delayed messages fill their files, so copying them would free nothing.
+        let two_hours = 18;
+        console.producer.send(Message::new(TOPIC, body).delay_level(two_hours)).await
     };
-    let two_hours = 18;
-    console.producer.send(Message::new(TOPIC, "keeps the first file").delay_level(two_hours)).await.unwrap();
-    console.until("/api/timers", |timers| timers["next"]["rows"][0].is_object()).await;
     send().await.unwrap();
+    console.until("/api/timers", |timers| timers["next"]["rows"][0].is_object()).await;
     disk.set_capacity(disk.usage().unwrap().used_bytes + RESERVE_BYTES + 4 * FILE_BYTES);
     let mut sent = 0;
     while send().await.is_ok() {
