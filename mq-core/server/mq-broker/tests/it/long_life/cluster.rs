@@ -33,6 +33,9 @@ use crate::topics_and_groups::{create, delete};
 /// The topic of the messages that only fill the log.
 const FILLER: &str = "Filler";
 const FILLER_BYTES: usize = SEGMENT_BYTES as usize / 3;
+/// The broker copies needed messages out of expired files only if that frees four times their size. A copy of one of
+/// the test's messages has less than 1 KiB.
+const FREED_BYTES_PER_MESSAGE: u64 = 4 << 10;
 /// The time that passes at each poll while the test waits for work that the broker does at an interval.
 const TICK: Duration = Duration::from_secs(5);
 
@@ -44,6 +47,8 @@ pub(super) struct ShardUnderTest {
     pub(super) producer: ModelCheckedProducer,
     pub(super) lite: LiteModel,
     pub(super) coverage: Coverage,
+    /// The archive has deleted its parts below this log offset, and maybe more.
+    pub(super) archive_start: u64,
 }
 
 impl ShardUnderTest {
@@ -58,12 +63,21 @@ impl ShardUnderTest {
             producer: ModelCheckedProducer::default(),
             lite: LiteModel::default(),
             coverage: Coverage::default(),
+            archive_start: 0,
         };
         for topic in TOPICS {
             subject.create_topic(topic, MAX_QUEUES).await;
         }
         call_ok(&mut subject.client, create(FILLER, MAX_QUEUES.cast_signed(), 6, "")).await;
         subject
+    }
+
+    /// Connects both groups for the first time.
+    async fn start_groups(&mut self) {
+        self.heartbeat().await;
+        for topic in TOPICS {
+            self.subscribe(topic).await;
+        }
     }
 
     async fn heartbeat(&mut self) {
@@ -93,10 +107,16 @@ impl ShardUnderTest {
 
     /// Reads all readable queues into the model.
     pub(super) async fn observe(&mut self) {
-        let local_start = if self.model.has_tier { self.shard.oldest_log_offset() } else { 0 };
+        let local_start = self.shard.oldest_log_offset();
         for name in self.model.readable_queues() {
             let contents = read_queue(&mut self.client, name).await;
-            self.coverage.archived_reads += contents.log_offsets.iter().filter(|at| **at < local_start).count();
+            let count_below = |end: u64| contents.log_offsets.iter().filter(|at| **at < end).count();
+            if self.model.has_tier {
+                self.coverage.archived_reads += count_below(local_start);
+                self.coverage.reads_carried_from_parts += count_below(self.archive_start);
+            } else {
+                self.coverage.reads_carried_from_files += count_below(local_start);
+            }
             self.model.observe(name, &contents).unwrap_or_else(|error| panic!("{error}"));
         }
     }
@@ -162,6 +182,7 @@ impl ShardUnderTest {
         self.model.delete(topic);
         self.producer.abandon(topic);
         self.create_topic(topic, self.model.queue_count(topic)).await;
+        self.subscribe(topic).await;
     }
 }
 
@@ -209,7 +230,7 @@ impl Cluster {
                 Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(body::to_json(&group));
             call_ok(&mut first.client, request).await;
         }
-        first.heartbeat().await;
+        first.start_groups().await;
         Self { subjects: vec![first], bucket, name_server, _own_name_server: own_name_server }
     }
 
@@ -262,11 +283,12 @@ impl Cluster {
                 subject.fill_disk().await;
                 self.bucket.iter().for_each(|bucket| bucket.set_fault(None));
             }
+            PlanStep::StopGroups => Box::pin(self.stop_groups()).await,
             PlanStep::AddBroker => {
                 let added =
                     Shard::start_standalone("broker-b", Topology::Single, self.name_server, true_time, None).await;
                 let mut added = ShardUnderTest::new(added, self.now(), false).await;
-                added.heartbeat().await;
+                added.start_groups().await;
                 self.subjects.push(added);
             }
             PlanStep::Tier(fault) => Box::pin(self.play_tier_fault(fault)).await,
@@ -346,6 +368,9 @@ impl Cluster {
     /// Lets `retention` and some hours pass. Then no machine may have any of the present log files.
     async fn outlive_files(&mut self, shard: usize, retention: Duration) {
         let old = self.subjects[shard].fill_segment().await;
+        for _ in 0..self.subjects[shard].model.stored_messages() * FREED_BYTES_PER_MESSAGE / SEGMENT_BYTES {
+            self.subjects[shard].fill_segment().await;
+        }
         // After a clock was set back, only a file from a later time shows when the older ones were closed.
         for time in [2 * MAX_SKEW, retention + 2 * MAX_SKEW + HOUR] {
             self.advance(time).await;

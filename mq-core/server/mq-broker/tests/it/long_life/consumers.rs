@@ -11,7 +11,7 @@ use mq_protocol::topic::TOOLS_GROUP;
 use mq_test_support::eventually;
 
 use super::cluster::ShardUnderTest;
-use super::model::{MasterIncarnation, QueueName, QueueTail};
+use super::model::{MasterIncarnation, QueueContents, QueueName};
 use super::plan::{HOUR, LEVELS, PostPullAction, QueueSelector};
 use crate::group::{call_ok, call_with_retry};
 use crate::harness::{Client, PullBuilder, commit_offset, query_offset};
@@ -27,7 +27,7 @@ pub(super) fn body_of(stored: &StoredMessage) -> String {
     String::from_utf8(stored.message.body.to_vec()).unwrap()
 }
 
-/// Pulls a queue from `next` to its end. Returns the end, and the messages that lead up to it without a gap.
+/// Pulls a queue from `next` to its end. Returns the end, and the messages. The model judges the gaps between them.
 pub(super) async fn pull_to_end(
     client: &mut Client,
     name: QueueName,
@@ -61,34 +61,33 @@ async fn pull_available(
         let header: PullMessageResponse = response.header().unwrap_or_else(|_| panic!("{name:?}: {response:?}"));
         let from = *next;
         for stored in record::decode_all(&response.body).unwrap() {
-            // Files may expire during a pull. The model decides whether the skipped messages were old enough.
-            if stored.queue_offset.0 != *next {
-                messages.clear();
-            }
+            assert!(stored.queue_offset.0 >= *next, "{name:?} goes back from {next} to {stored:?}");
             *next = stored.queue_offset.0 + 1;
             messages.push(stored);
+        }
+        *next = (*next).max(header.next_begin_offset.0).max(header.min_offset.0);
+        if *next == from && response.remark.as_deref() == Some("OFFSET_TOO_SMALL") {
+            // A slave sends a reader to its master, and does not say where a gap ends.
+            *next += 1;
         }
         if *next == header.max_offset.0 {
             return Ok(*next);
         }
-        if *next < header.min_offset.0 {
-            // Files have expired meanwhile.
-            messages.clear();
-            *next = header.min_offset.0;
-        } else if *next == from {
+        if *next == from {
             return Err(format!("{name:?} cannot be read at {next}: {response:?}"));
         }
     }
 }
 
 /// Reads a whole queue as a tool does.
-pub(super) async fn read_queue(client: &mut Client, name: QueueName) -> QueueTail {
+pub(super) async fn read_queue(client: &mut Client, name: QueueName) -> QueueContents {
     let header = GetMinOffset { topic: name.0.into(), queue_id: QueueId(name.1), bname: None };
     let first = call_ok(client, Command::request_with(request::GET_MIN_OFFSET, &header)).await;
     let (end, messages) =
         pull_to_end(client, name, first.header::<OffsetResponse>().unwrap().offset.0, TOOLS_GROUP).await;
     let log_offsets = messages.iter().map(|stored| stored.log_offset.0).collect();
-    QueueTail { end, bodies: messages.iter().map(body_of).collect(), log_offsets }
+    let bodies = messages.iter().map(|stored| (stored.queue_offset.0, body_of(stored))).collect();
+    QueueContents { end, bodies, log_offsets }
 }
 
 /// Makes a pop of one message.
@@ -98,6 +97,14 @@ fn pop_header(topic: &str, invisible_for: Duration) -> PopMessage {
 }
 
 impl ShardUnderTest {
+    /// Gives both groups an offset in a new topic, so that they need its messages. A tool's commit survives a kill.
+    pub(super) async fn subscribe(&mut self, topic: &str) {
+        let mut tool = self.shard.connect().await;
+        for group in [PULLERS, POPPERS] {
+            call_ok(&mut tool, commit_offset(group, topic, 0, 0)).await;
+        }
+    }
+
     /// Plays a consumer that is started, reads one queue from the group's offset to its end, and commits.
     pub(super) async fn pull(&mut self, target: QueueSelector, then: PostPullAction) {
         let name = self.queue_of(target);
@@ -105,7 +112,8 @@ impl ShardUnderTest {
         self.observe().await;
         self.model.check_offset(name, offset, self.shard.term().await).unwrap_or_else(|error| panic!("{error}"));
         let (end, messages) = pull_to_end(&mut self.client, name, offset, PULLERS).await;
-        self.model.check_skip(name, offset, end - messages.len() as u64).unwrap_or_else(|error| panic!("{error}"));
+        let received: Vec<u64> = messages.iter().map(|stored| stored.queue_offset.0).collect();
+        self.model.check_skip(name, offset..end, &received).unwrap_or_else(|error| panic!("{error}"));
         match (then, messages.last()) {
             (PostPullAction::SeekBack, Some(_)) => {
                 self.commit(name, end).await;
@@ -115,8 +123,8 @@ impl ShardUnderTest {
                 let term = self.shard.term().await;
                 return self.model.check_offset(name, offset, term).unwrap_or_else(|error| panic!("{error}"));
             }
-            (PostPullAction::Retry(level), Some(last)) => self.send_back(last, Some(level)).await,
-            (PostPullAction::DeadLetter, Some(last)) => self.send_back(last, None).await,
+            (PostPullAction::Retry(level), Some(last)) => self.send_back(name, last, Some(level)).await,
+            (PostPullAction::DeadLetter, Some(last)) => self.send_back(name, last, None).await,
             _ => {}
         }
         self.commit(name, end).await;
@@ -141,9 +149,9 @@ impl ShardUnderTest {
     }
 
     /// Sends a message back for a retry after a delay level, or else to the dead letters.
-    async fn send_back(&mut self, stored: &StoredMessage, level: Option<usize>) {
+    async fn send_back(&mut self, from: QueueName, stored: &StoredMessage, level: Option<usize>) {
         let body = body_of(stored);
-        if self.model.may_be_gone(&body) {
+        if self.model.may_be_gone(&body) && !self.model.is_needed(from, stored.queue_offset.0) {
             return;
         }
         let wire_level = level.map_or(-1, |level| i32::try_from(level).unwrap() + 1);

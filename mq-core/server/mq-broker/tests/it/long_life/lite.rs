@@ -57,10 +57,10 @@ impl Cluster {
             received
         })
         .await;
-        let ShardUnderTest { client, model, lite, .. } = self.subject();
+        let ShardUnderTest { client, lite, .. } = self.subject();
         for number in lite.dead_letters.drain(..) {
-            let is_stored = read_queue(client, (DEAD_LETTERS, 0)).await.bodies.contains(&number.to_string());
-            assert!(is_stored || model.may_have_expired(PARENT, lite.sent[&number].at), "dead letter {number} is lost");
+            let bodies = read_queue(client, (DEAD_LETTERS, 0)).await.bodies;
+            assert!(bodies.values().any(|body| body.parse::<u32>() == Ok(number)), "dead letter {number} is lost");
         }
     }
 }

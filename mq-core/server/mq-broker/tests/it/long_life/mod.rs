@@ -2,7 +2,7 @@
 //!
 //! [`plan`] turns a seed into steps. [`cluster`] applies each step to the brokers of [`shard`] and to their [`model`], and then
 //! compares both. A seed fixes the steps, and not the order of the threads. Odd seeds run with the tier on a [`bucket`], and
-//! have [`tier_faults`] among their steps.
+//! have [`tier_faults`] among their steps. Every seed has [`stopped_groups`].
 
 mod bucket;
 mod cluster;
@@ -12,6 +12,7 @@ mod model;
 mod plan;
 mod producer;
 mod shard;
+mod stopped_groups;
 mod tier_faults;
 
 use std::collections::BTreeMap;
@@ -45,6 +46,10 @@ struct Coverage {
     /// How often a message was read after every machine had deleted its file.
     archived_reads: usize,
     archived_lite_reads: usize,
+    /// How often a message was read after every machine without the tier had deleted its file.
+    reads_carried_from_files: usize,
+    /// How often a message was read after the archive had deleted its part.
+    reads_carried_from_parts: usize,
     /// How often each action has succeeded on a lite message.
     lite_actions: BTreeMap<LiteAction, usize>,
 }
@@ -59,6 +64,8 @@ impl Coverage {
         }
         self.archived_reads += other.archived_reads;
         self.archived_lite_reads += other.archived_lite_reads;
+        self.reads_carried_from_files += other.reads_carried_from_files;
+        self.reads_carried_from_parts += other.reads_carried_from_parts;
     }
 }
 
@@ -106,16 +113,26 @@ fn every_group_receives_what_the_model_says_however_old_the_cluster_is() {
     thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(play_remaining)));
     let failed = failed.into_inner();
     println!("long life: seeds {:?}, {} failed", seeds(), failed.len());
-    let Coverage { faults, archived_reads, archived_lite_reads, lite_actions } = coverage.into_inner();
+    let Coverage {
+        faults,
+        archived_reads,
+        archived_lite_reads,
+        reads_carried_from_files,
+        reads_carried_from_parts,
+        lite_actions,
+    } = coverage.into_inner();
     let with_tier = seeds().filter(|seed| has_tier(*seed)).count();
     println!(
         "with the tier: {with_tier} seeds, {archived_reads} reads of messages that no disk had, faults {faults:?}"
     );
     println!("lite topics: {archived_lite_reads} messages from the archive, actions {lite_actions:?}");
+    println!("carried messages: {reads_carried_from_files} reads from files, {reads_carried_from_parts} from parts");
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
     if seeds().count() >= FIXED_SEEDS.count() {
         assert!(archived_reads > 0, "no message was read from the archive");
         assert!(archived_lite_reads > 0, "no lite message was read from the archive");
+        assert!(reads_carried_from_files > 0, "no message was read that was carried out of a file");
+        assert!(reads_carried_from_parts > 0, "no message was read that was carried out of the archive");
         assert_eq!(Vec::from_iter(lite_actions.into_keys()), LiteAction::ALL, "an action never met a lite message");
     }
     let absent: Vec<_> = TierFault::ALL.into_iter().filter(|fault| !faults.contains_key(fault)).collect();

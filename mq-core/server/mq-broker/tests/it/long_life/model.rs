@@ -1,9 +1,13 @@
 //! Says what the queues of one broker have to hold, what each group has to receive, and when. It does no IO.
 //!
+//! A needed message is readable, however old it is: one that the pulling or the popping group has not finished, a retry, or a
+//! dead letter. Only a topic's own retention, its deletion, and the removal of a queue end that.
+//!
 //! All times are true times since the start of the test. A time that a broker measures may be wrong by the difference between
 //! the clocks that its machines had meanwhile, and by no more.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::plan::{MAX_QUEUES, MAX_SKEW, ORDERS, PARCELS, TOPICS};
@@ -12,7 +16,7 @@ use super::plan::{MAX_QUEUES, MAX_SKEW, ORDERS, PARCELS, TOPICS};
 pub(super) const RETENTION: Duration = Duration::from_hours(72);
 /// The test's `tieredStoreFileReservedTime`.
 pub(super) const ARCHIVE_RETENTION: Duration = Duration::from_hours(10 * 24);
-/// The `reserve.time` of each topic while the tier is on. One is longer than the archive's default, and one is shorter.
+/// The `reserve.time` of two topics while the tier is on. One is longer than the archive's default, and one is shorter.
 const RESERVE_TIMES: [(&str, Duration); 2] =
     [(ORDERS, Duration::from_hours(35 * 24)), (PARCELS, Duration::from_hours(5 * 24))];
 /// The default of `timerPrecisionMs`.
@@ -23,11 +27,12 @@ pub(super) type QueueName = (&'static str, u32);
 /// Changes with every restart or change of master. Consumer offsets of its last moments may be lost.
 pub(super) type MasterIncarnation = u64;
 
-/// What a broker returns for a queue: its end offset, and the bodies just before it.
+/// What a broker returns for a queue. Finished messages may be missing between needed ones.
 #[derive(Debug)]
-pub(super) struct QueueTail {
+pub(super) struct QueueContents {
     pub(super) end: u64,
-    pub(super) bodies: Vec<String>,
+    /// By their offsets.
+    pub(super) bodies: BTreeMap<u64, String>,
     /// Where each of these messages is in the log.
     pub(super) log_offsets: Vec<u64>,
 }
@@ -39,10 +44,14 @@ pub(super) struct ExpectedDelivery {
     topic: &'static str,
     /// `None`: any readable queue is right.
     queue: Option<u32>,
+    /// `None`: it has not appeared in a queue yet.
+    offset: Option<u64>,
     /// `None`: it is due now, whatever the clocks say.
     window: Option<ExpectedDueTime>,
     /// False if it may be missing: its topic was deleted, its send was in doubt, or its retention is over.
     is_required: bool,
+    /// True if no retention excuses its loss.
+    is_kept: bool,
     /// The first time at which it may have arrived in its queue without being seen yet.
     ready_since: Option<Duration>,
 }
@@ -82,10 +91,27 @@ fn take(
     Some(deliveries.remove(position))
 }
 
+/// How long a stored message has to stay readable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lifetime {
+    /// For its retention, and until both groups have finished it. Nobody finishes a retry or a dead letter.
+    UntilFinished,
+    Retention,
+    /// It is a retry or a dead letter that was in doubt, or whose topic was deleted.
+    Over,
+}
+
+#[derive(Clone, Debug)]
+struct MessageModel {
+    body: String,
+    stored_at: Duration,
+    lifetime: Lifetime,
+}
+
 #[derive(Clone, Debug, Default)]
 struct QueueModel {
-    /// The bodies by their offsets, with the times at which they appeared.
-    messages: BTreeMap<u64, (String, Duration)>,
+    /// By their offsets.
+    messages: BTreeMap<u64, MessageModel>,
     end: u64,
     /// The pulling group has read everything before this offset.
     read_until: u64,
@@ -145,12 +171,15 @@ impl ShardModel {
     pub(super) fn expect(&mut self, (topic, queue): QueueName, body: &str, delay: Option<Duration>, is_required: bool) {
         let queue = Some(queue).filter(|queue| *queue < self.queue_count(topic));
         let window = delay.map(|delay| self.window(delay));
+        let is_kept = self.reserve_time(topic).is_none();
         self.pending.push(ExpectedDelivery {
             body: body.to_owned(),
             topic,
             queue,
+            offset: None,
             window,
             is_required,
+            is_kept,
             ready_since: None,
         });
     }
@@ -173,6 +202,9 @@ impl ShardModel {
     /// Messages in a removed queue are out of reach. Those that still wait for it have to go to another one.
     pub(super) fn resize(&mut self, topic: &'static str, queues: u32) {
         self.queue_counts.insert(topic, queues);
+        for (_, removed) in self.queues.range_mut((topic, queues)..=(topic, u32::MAX)) {
+            removed.messages.values_mut().for_each(|message| message.lifetime = Lifetime::Retention);
+        }
         let is_affected = |delivery: &&mut ExpectedDelivery| {
             delivery.topic == topic && delivery.queue.is_none_or(|queue| queue >= queues)
         };
@@ -186,9 +218,15 @@ impl ShardModel {
         }
     }
 
-    /// No stored message of a deleted topic may be seen again. Those that were on their way may still arrive.
+    /// No stored message of a deleted topic may be seen again. Those that were on their way may still arrive. Its
+    /// retries and dead letters go with it.
     pub(super) fn delete(&mut self, topic: &'static str) {
         self.queues.retain(|name, _| name.0 != topic);
+        let first_stored = &self.first_stored;
+        let is_of_topic = |body: &str| first_stored.get(body).is_some_and(|(origin, _)| *origin == topic);
+        let messages = self.queues.values_mut().flat_map(|queue| queue.messages.values_mut());
+        messages.filter(|message| is_of_topic(&message.body)).for_each(|message| message.lifetime = Lifetime::Over);
+        self.pending.iter_mut().for_each(|delivery| delivery.is_required &= !is_of_topic(&delivery.body));
         self.unacknowledged.retain(|delivery| delivery.topic != topic || delivery.window.is_some());
         for delivery in
             self.pending.iter_mut().chain(&mut self.unacknowledged).filter(|delivery| delivery.topic == topic)
@@ -214,23 +252,51 @@ impl ShardModel {
         self.may_have_passed(stored_at + self.reserve_time(topic).unwrap_or(self.default_retention()))
     }
 
+    /// Returns how many messages the queues have had, except those of deleted topics.
+    pub(super) fn stored_messages(&self) -> u64 {
+        self.queues.values().map(|queue| queue.messages.len() as u64).sum()
+    }
+
+    /// Returns true if a group has not finished this message, so that it may not expire.
+    pub(super) fn is_needed(&self, name: QueueName, offset: u64) -> bool {
+        let queue = &self.queues[&name];
+        // An abandoned message comes again from a retry topic, which `not_popped` checks.
+        let is_unpopped = |delivery: &ExpectedDelivery| {
+            (delivery.topic, delivery.queue, delivery.offset) == (name.0, Some(name.1), Some(offset))
+                && delivery.window.is_none()
+        };
+        queue.messages.get(&offset).is_some_and(|message| message.lifetime == Lifetime::UntilFinished)
+            && (offset >= queue.read_until || self.unacknowledged.iter().any(is_unpopped))
+    }
+
+    /// Fails if a reader has not `found` one of these offsets, although its message has to be readable.
+    fn check_found(&self, name: QueueName, offsets: Range<u64>, found: impl Fn(u64) -> bool) -> Result<(), String> {
+        let Some(queue) = self.queues.get(&name).filter(|_| !offsets.is_empty()) else { return Ok(()) };
+        for (offset, message) in queue.messages.range(offsets).filter(|(offset, _)| !found(**offset)) {
+            if self.is_needed(name, *offset) {
+                return Err(format!("{name:?} lacks {message:?} at {offset}, although it is needed"));
+            }
+            if message.lifetime != Lifetime::Over && !self.may_have_expired(name.0, message.stored_at) {
+                return Err(format!("{name:?} lacks {message:?} at {offset} before its retention is over"));
+            }
+        }
+        Ok(())
+    }
+
     /// Compares a queue with what it held before, and explains each new message by a pending delivery.
-    pub(super) fn observe(&mut self, name: QueueName, contents: &QueueTail) -> Result<(), String> {
+    pub(super) fn observe(&mut self, name: QueueName, contents: &QueueContents) -> Result<(), String> {
+        self.check_found(name, 0..contents.end, |offset| contents.bodies.contains_key(&offset))?;
         let mut queue = self.queues.remove(&name).unwrap_or_default();
         if contents.end < queue.end {
             return Err(format!("{name:?} ends at {}, and it ended at {} before", contents.end, queue.end));
         }
-        let first = contents.end - contents.bodies.len() as u64;
-        if let Some(lost) = queue.messages.range(..first).find(|(_, (_, at))| !self.may_have_expired(name.0, *at)) {
-            return Err(format!("{name:?} has lost {lost:?} before its retention was over"));
-        }
-        for (offset, body) in (first..).zip(&contents.bodies) {
-            match queue.messages.get(&offset) {
-                Some((known, _)) if known == body => {}
-                Some((known, _)) => return Err(format!("{name:?} has {body} at {offset}, where it had {known}")),
+        for (offset, body) in &contents.bodies {
+            match queue.messages.get(offset) {
+                Some(known) if known.body == *body => {}
+                Some(known) => return Err(format!("{name:?} has {body} at {offset}, where it had {known:?}")),
                 None => {
-                    let stored_at = self.explain(name, body)?;
-                    queue.messages.insert(offset, (body.clone(), stored_at));
+                    let message = self.explain(name, *offset, body)?;
+                    queue.messages.insert(*offset, message);
                 }
             }
         }
@@ -239,8 +305,8 @@ impl ShardModel {
         Ok(())
     }
 
-    /// Returns the first time at which the message may have been stored.
-    fn explain(&mut self, (topic, queue): QueueName, body: &str) -> Result<Duration, String> {
+    /// Returns the message with the first time at which it may have been stored.
+    fn explain(&mut self, (topic, queue): QueueName, offset: u64, body: &str) -> Result<MessageModel, String> {
         let is_it = |delivery: &ExpectedDelivery| delivery.topic == topic && delivery.body == body;
         let fits =
             |delivery: &ExpectedDelivery| is_it(delivery) && delivery.queue.is_none_or(|expected| expected == queue);
@@ -253,28 +319,39 @@ impl ShardModel {
             });
         };
         let stored_at = delivery.ready_since.unwrap_or(self.now);
+        // One that need not have come may have lain in a removed queue.
+        let is_kept = delivery.is_kept && delivery.is_required;
         if TOPICS.contains(&topic) {
             self.first_stored.entry(body.to_owned()).or_insert((topic, stored_at));
             self.unacknowledged.push(ExpectedDelivery {
                 queue: Some(queue),
+                offset: Some(offset),
                 window: None,
                 is_required: true,
+                is_kept,
                 ..delivery
             });
         }
-        Ok(stored_at)
+        let lifetime = match (is_kept, TOPICS.contains(&topic)) {
+            (true, _) => Lifetime::UntilFinished,
+            (false, true) => Lifetime::Retention,
+            (false, false) => Lifetime::Over,
+        };
+        Ok(MessageModel { body: body.to_owned(), stored_at, lifetime })
     }
 
     /// Returns a message that has to be in a queue by now, and has not been seen there.
     pub(super) fn missing(&self) -> Option<&ExpectedDelivery> {
         let mut overdue = self.pending.iter().filter(|delivery| delivery.is_overdue(self.now));
-        overdue.find(|delivery| !delivery.ready_since.is_some_and(|since| self.may_have_expired(delivery.topic, since)))
+        overdue.find(|delivery| {
+            delivery.is_kept || !delivery.ready_since.is_some_and(|since| self.may_have_expired(delivery.topic, since))
+        })
     }
 
     /// Checks the offset at which the broker lets the pulling group continue.
     pub(super) fn check_offset(&self, name: QueueName, offset: u64, term: MasterIncarnation) -> Result<(), String> {
         let queue = &self.queues[&name];
-        self.check_skip(name, queue.read_until, offset)?;
+        self.check_skip(name, queue.read_until..offset, &[])?;
         match queue.committed {
             Some((committed, of_term)) if of_term == term && committed != offset => {
                 Err(format!("the group continues {name:?} at {offset}, although it has committed {committed}"))
@@ -284,13 +361,10 @@ impl ShardModel {
         }
     }
 
-    /// Checks that the pulling group misses only expired messages if it continues at `to` instead of `from`.
-    pub(super) fn check_skip(&self, name: QueueName, from: u64, to: u64) -> Result<(), String> {
-        let mut skipped = self.queues[&name].messages.range(from..to.max(from));
-        match skipped.find(|(_, (_, at))| !self.may_have_expired(name.0, *at)) {
-            Some(message) => Err(format!("the group continues {name:?} at {to}, and never receives {message:?}")),
-            None => Ok(()),
-        }
+    /// Checks that the pulling group misses only expired messages if it passes `offsets`, and has `received` these.
+    pub(super) fn check_skip(&self, name: QueueName, offsets: Range<u64>, received: &[u64]) -> Result<(), String> {
+        self.check_found(name, offsets, |offset| received.contains(&offset))
+            .map_err(|error| format!("the group skips a message: {error}"))
     }
 
     pub(super) fn commit(&mut self, name: QueueName, offset: u64, term: MasterIncarnation) {
@@ -322,17 +396,12 @@ impl ShardModel {
     /// Returns a message that the popping group has to receive by now.
     pub(super) fn not_popped(&self, topic: &str) -> Option<&ExpectedDelivery> {
         let of_topic = self.unacknowledged.iter().filter(|delivery| delivery.topic == topic);
-        // An abandoned message comes again from the group's retry topic, which has no `reserve.time`.
-        let may_lack_retry = |window: ExpectedDueTime| {
-            let retried_at = window.due.saturating_sub(window.tolerance());
-            self.has_tier && self.may_have_passed(retried_at + ARCHIVE_RETENTION)
-        };
         of_topic
             .filter(|delivery| delivery.is_overdue(self.now))
-            .find(|delivery| !self.may_be_gone(&delivery.body) && !delivery.window.is_some_and(may_lack_retry))
+            .find(|delivery| delivery.is_kept || !self.may_be_gone(&delivery.body))
     }
 
-    /// Returns true if the broker may delete a message at any moment.
+    /// Returns true if the broker may delete a message at any moment, unless it is needed.
     pub(super) fn may_be_gone(&self, body: &str) -> bool {
         self.first_stored.get(body).is_some_and(|(topic, stored_at)| self.may_have_expired(topic, *stored_at))
     }

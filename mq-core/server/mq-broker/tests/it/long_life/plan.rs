@@ -6,7 +6,9 @@ use fastrand::Rng;
 
 pub(super) const ORDERS: &str = "Orders";
 pub(super) const PARCELS: &str = "Parcels";
-pub(super) const TOPICS: [&str; 2] = [ORDERS, PARCELS];
+/// It has no retention of its own, also while the tier is on.
+pub(super) const INVOICES: &str = "Invoices";
+pub(super) const TOPICS: [&str; 3] = [ORDERS, PARCELS, INVOICES];
 pub(super) const LITE_TOPICS: [&str; 2] = ["a", "b"];
 pub(super) const MAX_QUEUES: u32 = 3;
 pub(super) const HOUR: Duration = Duration::from_hours(1);
@@ -239,6 +241,8 @@ pub(super) enum PlanStep {
     Restrict,
     /// Leaves a single broker's disk nearly full until it rejects sends.
     FillDisk,
+    /// Both groups stay away for six weeks, while files and parts expire and machines fail.
+    StopGroups,
     /// Adds the second shard, which is a single broker without the tier.
     AddBroker,
     Tier(TierFault),
@@ -266,6 +270,7 @@ impl TestPlan {
                 steps.insert(rng.usize(..=steps.len()), (0, PlanStep::Tier(fault)));
             }
         }
+        steps.insert(rng.usize(..=steps.len()), (0, PlanStep::StopGroups));
         for action in LiteAction::ALL {
             let sent_at = rng.usize(..=steps.len());
             steps.insert(sent_at, (0, PlanStep::SendLite(one_of(rng, &LITE_TOPICS))));

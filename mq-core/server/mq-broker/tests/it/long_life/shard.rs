@@ -14,8 +14,9 @@ use mq_store::{Backend, ManualClock};
 use mq_test_support::eventually;
 
 use super::bucket::SharedBucket;
+use super::consumers::{POPPERS, PULLERS};
 use super::model::{ARCHIVE_RETENTION, MasterIncarnation};
-use super::plan::Topology;
+use super::plan::{TOPICS, Topology};
 use crate::group::Group;
 use crate::harness::{BrokerEnv, Client, TestBroker};
 use crate::tier::use_bucket;
@@ -108,16 +109,19 @@ impl StandaloneBrokerMachine {
         self.broker.as_ref().unwrap().connect().await.call(Command::request(code)).await
     }
 
-    /// Returns the topics, the groups and the broker's permission.
+    /// Returns the topics, the groups, the topics in which they have offsets, and the broker's permission.
     async fn tables(&self) -> impl PartialEq {
         let topics = self.get(request::GET_ALL_TOPIC_CONFIG).await;
         let groups = self.get(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG).await;
         let topics: TopicConfigTable = body::from_json("topics", &topics.body).unwrap();
         let groups: SubscriptionGroupTable = body::from_json("groups", &groups.body).unwrap();
-        let queues: Vec<_> = super::plan::TOPICS.map(|topic| topics.topic_config_table.get(topic).cloned()).into();
+        let queues: Vec<_> = TOPICS.map(|topic| topics.topic_config_table.get(topic).cloned()).into();
         let settings = self.get(request::GET_BROKER_CONFIG).await;
         let is_writable = String::from_utf8_lossy(&settings.body).contains("brokerPermission=6");
-        (queues, groups.subscription_group_table, is_writable)
+        let offsets = String::from_utf8_lossy(&self.get(request::GET_ALL_CONSUMER_OFFSET).await.body).into_owned();
+        let subscriptions =
+            TOPICS.map(|topic| [PULLERS, POPPERS].map(|group| offsets.contains(&format!("\"{topic}@{group}\""))));
+        (queues, groups.subscription_group_table, subscriptions, is_writable)
     }
 }
 
@@ -265,7 +269,7 @@ impl Shard {
     /// Returns the offset at which the log begins on the machine that has kept most of it.
     pub(super) fn oldest_log_offset(&self) -> u64 {
         let files = self.disks().into_iter().flat_map(|disk| disk.list("commitlog").unwrap());
-        files.filter_map(|file| file.name.parse().ok()).min().unwrap()
+        files.filter_map(|file| file.name.parse().ok()).min().unwrap_or(0)
     }
 
     pub(super) async fn term(&self) -> MasterIncarnation {

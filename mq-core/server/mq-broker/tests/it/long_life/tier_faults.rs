@@ -33,7 +33,7 @@ const CATCH_UP: [PlanStep; 3] = [
     PlanStep::ReceiveLite(LiteAction::Ack),
 ];
 
-fn send(topic: &'static str, kind: MessageKind) -> PlanStep {
+pub(super) fn send(topic: &'static str, kind: MessageKind) -> PlanStep {
     PlanStep::Send { to: QueueSelector { topic, queue: 0 }, kind, reuses_id: false }
 }
 
@@ -144,7 +144,7 @@ impl Cluster {
         &mut self.subjects[0]
     }
 
-    async fn play(&mut self, steps: &[PlanStep]) {
+    pub(super) async fn play(&mut self, steps: &[PlanStep]) {
         for step in steps {
             Box::pin(self.apply(0, *step)).await;
         }
@@ -291,7 +291,7 @@ impl Cluster {
         self.play(&[PlanStep::Wait(MAX_TIME_STEP)]).await;
         eventually("the expired message is hidden", async || {
             let contents = read_queue(&mut self.subject().client, (PARCELS, 0)).await;
-            matching(contents, |contents| contents.end - contents.bodies.len() as u64 > expired)
+            matching(contents, |contents| contents.bodies.keys().all(|offset| *offset > expired))
         })
         .await;
     }
