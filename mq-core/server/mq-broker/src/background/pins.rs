@@ -142,36 +142,46 @@ fn kept_by_master(broker: &Broker) -> Result<Option<LogOffset>, ReadError> {
     if broker.log.archive.is_some() { broker.log.carried.first_pack_from(start) } else { Ok(Some(start)) }
 }
 
-/// Appends the records below `end` again, or asks their threads to. If they are too many, it tries those of the oldest
-/// pinned file. `room` is how many bytes the disk can take.
-pub(super) fn renew(
+/// Returns the end of the files whose pinned records are worth appending again: `end`, or if those are too many, the
+/// end of the oldest pinned file. `room` is how many bytes the disk can take.
+pub(super) fn worth_renewing(
     broker: &Broker,
     needed: &NeededMessages,
     pins: &[LogPin],
     end: LogOffset,
     room: u64,
-) -> Result<(), RenewalError> {
+) -> Result<Option<LogOffset>, RenewalError> {
     let store = &broker.log.store;
-    let Some(start) = pins.first().map(|pin| file_of(store, pin.at)) else { return Ok(()) };
+    let Some(start) = pins.first().map(|pin| file_of(store, pin.at)) else { return Ok(None) };
     // Files are removed oldest first, so copying records beyond an immovable pin would free nothing.
     let end =
         pins.iter().filter(|pin| !can_move(broker, pin.kind)).map(|pin| file_of(store, pin.at)).fold(end, Ord::min);
     if end <= start {
-        return Ok(());
+        return Ok(None);
     }
-    for mut end in [end, start.plus(store.segment_bytes())] {
+    for end in [end, start.plus(store.segment_bytes())] {
         let limit = room.min((end.0 - start.0) / MIN_FREED_PER_COPIED_BYTE);
         let mut bytes = 0;
         for pin in pins.iter().filter(|pin| pin.at < end) {
             bytes += bytes_below(broker, needed, pin.kind, end, limit)?;
         }
         if bytes <= limit {
-            for pin in pins {
-                if pin.at < end {
-                    end = move_below(broker, needed, *pin, end)?;
-                }
-            }
-            break;
+            return Ok(Some(end));
+        }
+    }
+    Ok(None)
+}
+
+/// Appends the pinned records below `end` again, or asks their threads to.
+pub(super) fn renew(
+    broker: &Broker,
+    needed: &NeededMessages,
+    pins: &[LogPin],
+    mut end: LogOffset,
+) -> Result<(), RenewalError> {
+    for pin in pins {
+        if pin.at < end {
+            end = move_below(broker, needed, *pin, end)?;
         }
     }
     Ok(())

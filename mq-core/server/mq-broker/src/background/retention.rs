@@ -76,15 +76,17 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     let needed = needed_messages(broker, leads)?;
     let expired_until =
         store.closed_until(if is_manual { broker.clock.now() } else { trusted_now }.minus(rules.reserved))?;
-    renew_pins(broker, &rules, &needed, expired_until, is_manual)?;
+    renew_pins(broker, &mut state, &rules, &needed, expired_until, is_manual)?;
     let mut files = 0;
     let kept = loop {
         if files == MAX_REMOVED_FILES {
             break Ok(None);
         }
         let Some(segment) = store.oldest_segment()?.filter(|oldest| oldest.end <= needed.until) else { break Ok(None) };
-        let input = read_input(broker, &needed, segment, trusted_now, is_manual)?;
-        if input.leads != leads {
+        // With the tier on, the archive's task carries messages, too.
+        let may_have_copies = leads && (segment.base < state.renewed_below || rules.local_reserved.is_some());
+        let input = read_input(broker, &needed, segment, trusted_now, is_manual, may_have_copies)?;
+        if broker.replication.leads() != leads {
             break Ok(None);
         }
         match decide(&rules, &input) {
@@ -152,6 +154,7 @@ fn remove(broker: &Broker, input: &RetentionInput, reason: RemovalReason) -> Res
     if input.segment_pins().next().is_some() {
         log_lost_transactions(&broker.transactions, end)?;
     }
+    unread::record_packed_below(broker, end);
     let unread_lite = unread::lite_below(broker, end);
     broker.log.store.remove_segment(input.segment)?;
     unread::record_deleted(broker, unread_lite);
@@ -183,6 +186,7 @@ fn report_kept(state: &mut RetentionState, file: LogOffset, reason: KeepReason) 
 /// Lets a master copy pinned records to the end of the log, so that the due files that hold them can be removed.
 fn renew_pins(
     broker: &Broker,
+    state: &mut RetentionState,
     rules: &RetentionRules,
     needed: &NeededMessages,
     expired_until: LogOffset,
@@ -191,10 +195,10 @@ fn renew_pins(
     let store = &broker.log.store;
     let now = broker.clock.now();
     let usage = store.disk_usage()?;
+    let is_replica_full = broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full());
     let mut end = match (&broker.log.archive, rules.local_reserved) {
         (Some(archive), Some(local)) => {
             let archived = pins::file_of(store, archive.removable_until());
-            let is_replica_full = broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full());
             if rules.needs_room(usage) || is_replica_full {
                 archived
             } else {
@@ -216,11 +220,20 @@ fn renew_pins(
     }
     pins.retain(|pin| pin.at < end);
     let spare = usage.free_bytes().saturating_sub(rules.min_free_bytes).saturating_sub(rules.segment_bytes);
-    let room = spare.max(rules.segment_bytes / RESERVE_FRACTION);
+    let mut room = spare.max(rules.segment_bytes / RESERVE_FRACTION);
+    // A full replica cannot begin another file, so copies in one might never be committed.
+    if is_replica_full {
+        room = room.min(rules.segment_bytes - store.end().0 % rules.segment_bytes);
+    }
+    let mut renew = || {
+        let Some(end) = pins::worth_renewing(broker, needed, &pins, end, room)? else { return Ok(()) };
+        state.renewed_below = state.renewed_below.max(end);
+        pins::renew(broker, needed, &pins, end)
+    };
     // Without replicas, each round would append the same records.
     if !pins.is_empty()
         && commit_log(store)
-        && let Err(error) = pins::renew(broker, needed, &pins, end, room)
+        && let Err(error) = renew()
     {
         warn!(%error, "a log file that is due was not deleted: cannot copy its needed records to the end of the log");
     }
@@ -263,12 +276,12 @@ fn read_input(
     segment: OldestSegment,
     trusted_now: UnixMillis,
     is_manual: bool,
+    may_have_copies: bool,
 ) -> Result<RetentionInput, ReadError> {
     let pins = pins::find(broker, needed, segment.end)?;
     let wall = broker.clock.now();
     let usage = broker.log.store.disk_usage()?;
     let archived_until = broker.log.archive.as_ref().map_or(LogOffset::ZERO, Archive::removable_until);
-    let leads = broker.replication.leads();
     Ok(RetentionInput {
         segment,
         pins,
@@ -278,7 +291,7 @@ fn read_input(
         hour: local_hour(wall),
         usage,
         is_manual,
-        leads,
+        may_have_copies,
     })
 }
 

@@ -54,12 +54,13 @@ async fn update_expiry(broker: &Arc<Broker>, counts_unread: bool) -> Result<(), 
     let mut table = HashMap::new();
     let mut outcome = Ok(());
     let by_retention = broker.run_blocking(topics_by_retention).await;
+    // The time comes first, so that no message can expire that was stored after the search for needed ones.
+    let now = broker.log.retention_clock.now(&*broker.clock, broker.settings.live().file_reserved_time);
     let needed = match broker.log.archive {
         Some(_) => broker.run_blocking(Broker::needed_messages).await?,
         None => NeededMessages::none(),
     };
     for (retention, topics) in by_retention {
-        let now = broker.log.retention_clock.now(&*broker.clock, broker.settings.live().file_reserved_time);
         let mut found = [Vec::new(), Vec::new()];
         for (ends, age) in found.iter_mut().zip([retention, retention - warning_period(retention)]) {
             match ends_before(broker, &topics, now.minus(age)).await {

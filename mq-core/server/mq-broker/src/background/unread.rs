@@ -218,6 +218,17 @@ pub(super) fn record_expired(broker: &Broker) {
     });
 }
 
+/// Counts and logs the unread messages whose newest pack lies below `end`. Call it before that file is removed.
+pub(super) fn record_packed_below(broker: &Broker, end: LogOffset) {
+    let carried = &broker.log.carried;
+    if !carried.is_empty() {
+        record(broker, &|UnfinishedRange { topic, queue, offsets }| {
+            let lost = carried.ranges(topic, *queue, offsets.clone()).into_iter().filter(|(_, pack)| pack.at < end);
+            Ok(lost.map(|(offsets, _)| offsets.end.0 - offsets.start.0).sum())
+        });
+    }
+}
+
 /// Counts and logs the unread messages that `next` hides. Call it before `next` replaces the log's table.
 pub(super) fn record_expired_by_topic(broker: &Broker, next: &HashMap<String, TopicExpiry>) {
     let log = &broker.log;

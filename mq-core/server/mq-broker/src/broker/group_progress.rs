@@ -12,8 +12,6 @@ use crate::error::BrokerError;
 
 /// What a group has not read in one queue.
 pub(crate) struct QueueBacklog {
-    /// The group's offset, or zero if it has none.
-    pub(crate) committed: QueueOffset,
     /// The offset from which lag counts. Expired messages and those of a deleted topic are no lag.
     pub(crate) next: QueueOffset,
     pub(crate) end: QueueOffset,
@@ -35,8 +33,8 @@ impl Broker {
         let mut topics = self.metadata.offsets.topics_of(group);
         for retry in self.retry_topics(group) {
             let has_messages = |queue| {
-                let bounds = self.log.known_bounds(&retry, queue);
-                bounds.min < bounds.max || self.delayed_retries(group, &retry, queue) > 0
+                self.log.first_stored_offset(&retry, queue) < self.log.store.queue_bounds(&retry, queue).max
+                    || self.delayed_retries(group, &retry, queue) > 0
             };
             if !topics.contains(&retry) && self.read_queues(&retry).any(has_messages) {
                 topics.push(retry);
@@ -78,7 +76,7 @@ impl Broker {
         let popped = self.popped_before_offset(group, topic, queue_id);
         let delayed = self.delayed_retries(group, topic, queue_id);
         let oldest = Some(QueueOffset(next.0.saturating_sub(popped)).max(bounds.min)).filter(|at| *at < bounds.max);
-        QueueBacklog { committed, next, end: bounds.max, oldest, popped, delayed }
+        QueueBacklog { next, end: bounds.max, oldest, popped, delayed }
     }
 
     /// Returns the offset after the last message that a group received. `position` is its committed offset. A group

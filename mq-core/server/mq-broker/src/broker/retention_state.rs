@@ -23,6 +23,8 @@ pub(crate) struct RetentionState {
     saved_at: Option<UnixMillis>,
     /// The last file that was logged as kept although it is due.
     pub(crate) kept_file: Option<LogOffset>,
+    /// Records of the files below this were appended again, and the copies may not be committed yet.
+    pub(crate) renewed_below: LogOffset,
     pub(crate) unread_scan: Option<LastUnreadScan>,
 }
 
@@ -52,7 +54,7 @@ impl RetentionState {
             clock: Arc::new(Mutex::new(clock)),
             archive_retention: Arc::new(Mutex::new(archive_retention)),
         };
-        Self { clock, file, saved_at: None, kept_file: None, unread_scan: None }
+        Self { clock, file, saved_at: None, kept_file: None, renewed_below: LogOffset::ZERO, unread_scan: None }
     }
 
     /// Returns the time by which files expire. Saves the clock about once a minute and after a jump, so it may wait for

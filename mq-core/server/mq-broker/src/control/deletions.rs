@@ -76,6 +76,12 @@ impl TopicDeletionTracker {
         Ok(())
     }
 
+    /// Returns false if the log has a deletion, committed or not, that is not applied yet.
+    pub(super) fn has_applied_all(&self, store: &Store) -> bool {
+        let next = store.queue_bounds(topic::CONTROL, DELETIONS).min.max(*self.next.lock());
+        next >= store.queue_end(topic::CONTROL, DELETIONS)
+    }
+
     /// Returns the offset below which a queue's messages belong to a deleted topic that the archive may still show.
     pub(crate) fn deleted_below(&self, topic: &str, queue: QueueId) -> QueueOffset {
         self.applied.read().get(topic).and_then(|deletion| deletion.ends.get(&queue).copied()).unwrap_or_default()

@@ -64,7 +64,8 @@ pub(super) struct RetentionInput {
     pub(super) usage: DiskUsage,
     /// True if an operator asked for it, at whatever hour.
     pub(super) is_manual: bool,
-    pub(super) leads: bool,
+    /// True if this broker leads, and may have appended records of the file again.
+    pub(super) may_have_copies: bool,
 }
 
 impl RetentionInput {
@@ -155,7 +156,7 @@ fn decide_at(rules: &RetentionRules, input: &RetentionInput, now: UnixMillis) ->
 }
 
 fn removal(reason: RemovalReason, input: &RetentionInput) -> RetentionAction {
-    if input.leads { RetentionAction::CommitAndRemove(reason) } else { RetentionAction::Remove(reason) }
+    if input.may_have_copies { RetentionAction::CommitAndRemove(reason) } else { RetentionAction::Remove(reason) }
 }
 
 /// Asserts what every removal promises. It sees the same values as [`decide`], so only a mistake there can fail it.
@@ -210,7 +211,7 @@ mod tests {
                 hour: case.value("hour").unwrap_or(3),
                 usage: DiskUsage { used_bytes: case.value("used").unwrap_or(50), limit_bytes: 100 },
                 is_manual: case.flag("manual"),
-                leads: case.flag("master"),
+                may_have_copies: case.flag("copies"),
             };
             let action = decide(&rules, &input);
             if matches!(action, RetentionAction::Remove(_) | RetentionAction::CommitAndRemove(_)) {

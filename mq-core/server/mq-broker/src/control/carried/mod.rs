@@ -21,7 +21,7 @@ use tracing::error;
 
 pub(crate) use self::pack::{CarriedRecord, PackSummary, QueueRecords, split_records};
 use super::TopicDeletionTracker;
-use super::record::{ControlRecord, PACK_LISTS, PACKS, read_visible};
+use super::record::{ControlRecord, PACK_LISTS, PACKS, read_visible, visible_offsets};
 
 /// All offsets of a queue.
 pub(crate) const ALL_OFFSETS: Range<QueueOffset> = QueueOffset::ZERO..QueueOffset(u64::MAX);
@@ -38,6 +38,8 @@ pub(crate) enum PackingError {
     Record(#[from] RecordError),
     #[error(transparent)]
     Append(#[from] AppendError),
+    #[error("a topic was deleted meanwhile")]
+    TopicDeleted,
 }
 
 type PacksByOffset = RangeMap<QueueOffset, Arc<PackSummary>>;
@@ -82,6 +84,13 @@ impl CarriedMessages {
             };
             let messages: Vec<_> = batch.iter().map(message).collect();
             let appended = self.store.append_deliveries(&messages, || Some(LogOffset::ZERO))?;
+            // A pack behind the deletion of its topic would outlive that record, and show the messages again.
+            let is_deleted = |PackSummary { topic, queue, offsets, .. }: &PackSummary| {
+                offsets.start < self.deletions.deleted_below(topic, *queue)
+            };
+            if !self.deletions.has_applied_all(&self.store) || batch.iter().any(|pack| is_deleted(&pack.summary)) {
+                return Err(PackingError::TopicDeleted);
+            }
             let listed =
                 batch.iter().zip(appended).map(|(pack, at)| PackSummary { at: at.start, ..pack.summary.clone() });
             self.store.append(&[[ControlRecord::PackList(listed.collect()).message(PACK_LISTS, host, now)]])?;
@@ -92,14 +101,14 @@ impl CarriedMessages {
     /// Reads the new lists, and forgets the packs of deleted files. It may wait for the disk.
     pub(crate) fn catch_up(&self) -> Result<(), ReadError> {
         let mut progress = self.progress.lock();
-        progress.next = progress.next.max(self.store.queue_bounds(topic::CONTROL, PACK_LISTS).min);
-        while let Some(packs) = self.read_list(progress.next)? {
+        for offset in visible_offsets(&self.store, PACK_LISTS, progress.next) {
+            let packs = self.read_list(offset)?;
             let mut topics = self.topics.write();
             for pack in packs.into_iter().filter(|pack| !pack.offsets.is_empty()) {
                 let queue = topics.entry(pack.topic.clone()).or_default().entry(pack.queue).or_default();
                 queue.insert(pack.offsets.clone(), Arc::new(pack));
             }
-            progress.next = progress.next.plus(1);
+            progress.next = offset.plus(1);
         }
         let log_start = self.store.min_local();
         if std::mem::replace(&mut progress.log_start, log_start) != log_start {
@@ -108,19 +117,15 @@ impl CarriedMessages {
         Ok(())
     }
 
-    /// `None`: there is no such list yet.
-    fn read_list(&self, offset: QueueOffset) -> Result<Option<Vec<PackSummary>>, ReadError> {
-        if offset >= self.store.queue_bounds(topic::CONTROL, PACK_LISTS).max {
-            return Ok(None);
-        }
+    fn read_list(&self, offset: QueueOffset) -> Result<Vec<PackSummary>, ReadError> {
         let problem = match read_visible(&self.store, PACK_LISTS, offset)? {
-            Some(Ok((_, ControlRecord::PackList(packs)))) => return Ok(Some(packs)),
+            Some(Ok((_, ControlRecord::PackList(packs)))) => return Ok(packs),
             // Its packs were deleted with it.
-            None => return Ok(Some(Vec::new())),
+            None => return Ok(Vec::new()),
             Some(other) => other.err().unwrap_or_else(|| "the record has another type".to_owned()),
         };
         error!(%offset, problem, "a list of carried messages is unreadable, so they are missing; run `mq store verify`");
-        Ok(Some(Vec::new()))
+        Ok(Vec::new())
     }
 
     fn forget_below(&self, log_start: LogOffset) {
