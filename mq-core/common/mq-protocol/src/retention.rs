@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::body::SubscriptionGroupConfig;
+use crate::ids::{QueueId, QueueOffset, UnixMillis};
 use crate::topic;
 
 /// The attribute of a group. With `false`, its unread messages and dead letters expire like all others.
@@ -33,4 +34,34 @@ pub struct HeldMessages {
     pub bytes: u64,
     /// True if the group has connected consumers, and none of them subscribes to the topic.
     pub is_abandoned: bool,
+}
+
+/// The body of `LIST_NEEDED_TIMES` (7046), by which an inbox's cleaner learns which old messages may still arrive. The
+/// response is a [`NeededTimesPage`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NeededTimesRequest {
+    /// The hashes of a group and a topic, as in an inbox's rows. A relay does not know their names.
+    pub subscription_id: i64,
+    pub before: UnixMillis,
+    /// `None`: the first page.
+    pub cursor: Option<NeededTimesCursor>,
+}
+
+/// Where a listing continues. It has no name, because any user may ask.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NeededTimesCursor {
+    pub topic_hash: u32,
+    pub queue: QueueId,
+    pub offset: QueueOffset,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NeededTimesPage {
+    /// The born times of unfinished messages, each plus its delay from the commit.
+    pub times: Vec<UnixMillis>,
+    /// `None`: this is the last page.
+    pub rest: Option<NeededTimesCursor>,
 }

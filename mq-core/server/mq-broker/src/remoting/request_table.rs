@@ -75,6 +75,7 @@ fn find(code: i32) -> Option<RequestTableRow> {
         DISMISS_DEAD_LETTERS => single(DismissDeadLetters, dead_letters::dismiss),
         REDELIVER_MESSAGE => single(Redeliver, dead_letters::redeliver),
         SKIP_MESSAGE => single(SkipMessage, dead_letters::skip),
+        LIST_NEEDED_TIMES => single(ListNeededTimes, dead_letters::needed_times),
         CHANGE_DRAIN => single(ChangeDrain, drain::change),
         GET_DRAIN_REPORT => single(DescribeDrain, drain::report),
         PREPARE_SUCCESSOR => single(Inherit, drain::prepare_successor),

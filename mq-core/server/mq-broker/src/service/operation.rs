@@ -83,6 +83,8 @@ operations! {
     Redeliver:                GroupAndTopic[Sub],        InSyncMaster,  None,       false,     true;
     // It records the tables itself.
     SkipMessage:              GroupAndTopic[Update],     InSyncMaster,  None,       false,     true;
+    // A relay has no right on the groups whose inboxes it cleans. The response has only times.
+    ListNeededTimes:          Authenticated,             LeadingMaster, Leadership, false,     true;
 
     // Only Pub and Sub create a missing topic.
     QueryRoute:               Metadata[Pub|Sub|Get],     Any,           None,       true,      true;

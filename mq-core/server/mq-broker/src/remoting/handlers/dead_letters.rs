@@ -30,3 +30,7 @@ pub(crate) fn redeliver(service: &Service, from: &Connection, request: &Command)
 pub(crate) fn skip(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     service.skip_message(from, from_json("skip of a message", &request.body)?).and_then(empty)
 }
+
+pub(crate) fn needed_times(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.list_needed_times(from, from_json("query of needed messages", &request.body)?).and_then(json)
+}

@@ -8,6 +8,7 @@ mod drain;
 mod due_messages;
 mod inspection;
 mod lite;
+mod needed_times;
 mod progress;
 mod relays;
 mod replica;

@@ -129,6 +129,7 @@ pub(super) const BROKER: &[Sample] = &[
     (RESEND_DEAD_LETTERS, RESEND_DEAD, "", r#"{"selection":{"group":"packers"}}"#),
     (DISMISS_DEAD_LETTERS, DISMISS_DEAD, "", r#"{"group":"packers"}"#),
     (REDELIVER_MESSAGE, CONSUME, "", r#"{"group":"packers","logOffset":$message}"#),
+    (LIST_NEEDED_TIMES, ANY_USER, "", r#"{"subscriptionId":1}"#),
     (RESUME_CHECK_HALF_MESSAGE, Rights(&[("Topic:orders", &["Update"])]), "msgId=$id", ""),
 
     (GET_ALL_TOPIC_CONFIG, ANY_USER, "", ""),
