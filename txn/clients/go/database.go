@@ -274,20 +274,33 @@ func (tx *transaction[T]) insert(rows []inboxRow, timeout time.Duration) (isDupl
 	return true, err
 }
 
+// requireRemembered checks the rows from the oldest on, until one is not before the horizon.
 func (tx *transaction[T]) requireRemembered(rows []inboxRow) error {
-	oldest := slices.MinFunc(rows, func(one, other inboxRow) int { return cmp.Compare(one.bornMs, other.bornMs) })
-	if time.Since(time.UnixMilli(oldest.bornMs)) < recentAge {
-		return nil
-	}
-	return tx.query(sqlHorizon, parametersOf([]inboxRow{oldest}), func(row Row) error {
-		var horizonMs int64
-		if err := row.Scan(&horizonMs); err != nil {
+	byAge := slices.Clone(rows)
+	slices.SortFunc(byAge, func(one, other inboxRow) int { return cmp.Compare(one.bornMs, other.bornMs) })
+	for _, oldest := range byAge {
+		if time.Since(time.UnixMilli(oldest.bornMs)) < recentAge {
+			return nil
+		}
+		isExempt := false
+		err := tx.query(sqlHorizon, parametersOf([]inboxRow{oldest}), func(row Row) error {
+			var horizonMs int64
+			if err := row.Scan(&horizonMs); err != nil {
+				return err
+			}
+			if horizonMs == 0 {
+				isExempt = true
+				return nil
+			}
+			return fmt.Errorf("%w (born_ms %d, horizon_ms %d), so it may have had its effect: "+
+				"to handle it anyway, set allow_until_ms in checkback_inbox_horizon for subscription_id %d",
+				ErrTooOld, oldest.bornMs, horizonMs, oldest.subscriptionID)
+		})
+		if err != nil || !isExempt {
 			return err
 		}
-		return fmt.Errorf("%w (born_ms %d, horizon_ms %d), so it may have had its effect: "+
-			"to handle it anyway, set allow_until_ms in checkback_inbox_horizon for subscription_id %d",
-			ErrTooOld, oldest.bornMs, horizonMs, oldest.subscriptionID)
-	})
+	}
+	return nil
 }
 
 func (tx *transaction[T]) runHandler(rows []inboxRow, effect func(context.Context, T) error, timeout time.Duration) error {

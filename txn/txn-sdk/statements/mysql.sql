@@ -45,7 +45,11 @@ UPDATE $schema.checkback_inbox SET born_ms = GREATEST(born_ms, $born_ms), create
 WHERE row_key = $row_key AND born_ms >= 0
 
 -- name: horizon
-SELECT horizon_ms FROM $schema.checkback_inbox_horizon
+-- The result is 0 if the born time has an exemption, whose created_ms is the day on which it ends.
+SELECT CASE WHEN (SELECT created_ms FROM $schema.checkback_inbox
+    WHERE row_key = CAST(CONCAT('checkback_exemption_', h.subscription_id, '_', CAST($born_ms AS SIGNED)) AS BINARY))
+    > CAST($now_ms AS SIGNED) / 86400000 THEN 0 ELSE horizon_ms END AS horizon_ms
+FROM $schema.checkback_inbox_horizon h
 WHERE subscription_id = $subscription_id AND horizon_ms > $born_ms AND allow_until_ms <= $now_ms
 
 -- name: release

@@ -14,7 +14,11 @@ VALUES {($subscription_id, $now_ms, 0 - $born_ms, $row_key, $message_id)} ON CON
 UPDATE checkback_inbox SET born_ms = $born_ms WHERE row_key = $row_key AND born_ms BETWEEN 0 AND $born_ms
 
 -- name: horizon
-SELECT horizon_ms FROM checkback_inbox_horizon
+-- The result is 0 if the born time has an exemption, whose created_ms is the day on which it ends.
+SELECT CASE WHEN (SELECT created_ms FROM checkback_inbox
+    WHERE row_key = CAST('checkback_exemption_' || h.subscription_id || '_' || CAST($born_ms AS INTEGER) AS BLOB))
+    > CAST($now_ms AS INTEGER) / 86400000 THEN 0 ELSE horizon_ms END AS horizon_ms
+FROM checkback_inbox_horizon h
 WHERE subscription_id = $subscription_id AND horizon_ms > $born_ms AND allow_until_ms <= $now_ms
 
 -- name: release

@@ -53,7 +53,11 @@ VALUES {($subscription_id, $now_ms, $born_ms, $row_key, $message_id)} ON CONFLIC
 UPDATE $schema.checkback_inbox SET born_ms = $born_ms WHERE row_key = $row_key AND born_ms < $born_ms
 
 -- name: horizon
-/*NO LOAD BALANCE*/ SELECT horizon_ms FROM $schema.checkback_inbox_horizon
+-- The result is 0 if the born time has an exemption, whose created_ms is the day on which it ends.
+/*NO LOAD BALANCE*/ SELECT CASE WHEN (SELECT created_ms FROM $schema.checkback_inbox
+    WHERE row_key = convert_to(concat('checkback_exemption_', h.subscription_id, '_', CAST($born_ms AS bigint)), 'UTF8'))
+    > CAST($now_ms AS bigint) / 86400000 THEN 0 ELSE horizon_ms END AS horizon_ms
+FROM $schema.checkback_inbox_horizon h
 WHERE subscription_id = $subscription_id AND horizon_ms > $born_ms AND allow_until_ms <= $now_ms
 
 -- name: guard

@@ -51,10 +51,8 @@ impl<D: Database> Inbox<D> {
                 matches[entry.index] = admit_one(&mut work.tx, entry).await?;
             }
         }
-        let oldest = new_messages(batch, &matches).into_iter().min_by_key(|message| horizon::born(message).0);
-        if let Some(oldest) = oldest {
-            horizon::require_remembered(&mut work.tx, group, oldest).await?;
-        }
+        let new = new_messages(batch, &matches);
+        horizon::require_remembered(&mut work.tx, group, &new).await?;
         Ok((work, matches))
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mq_client::{PushConsumerBuilder, ReceivedMessage};
+use mq_client::{ClientOptions, PushConsumerBuilder, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -35,6 +35,9 @@ impl<D: Database, S> Consumer<Inbox<D>, S> {
     /// Deletes old inbox rows in small batches, and returns their number. Their messages are [rejected](InboxError::TooOld)
     /// from then on. A running consumer does this every few minutes.
     ///
+    /// It first asks the brokers which old messages the group still needs, and keeps their rows. If a broker does not respond,
+    /// it logs a warning and deletes nothing.
+    ///
     /// If there are old rows, the call takes at least the [delete delay](Inbox::delete_delay), so it is safe while the group runs.
     ///
     /// # Errors
@@ -43,7 +46,8 @@ impl<D: Database, S> Consumer<Inbox<D>, S> {
     /// or if a batch waits five seconds for a lock. Earlier batches stay deleted.
     pub async fn clean(&self, now: UnixMillis) -> Result<u64, DatabaseError> {
         let clean = |cleaner: InboxCleaner| async move { cleaner.clean(now).await };
-        let rounds: Vec<_> = self.mode.cleaners(&self.group, &self.counters)?.into_iter().map(clean).collect();
+        let cleaners = self.mode.cleaners(&self.group, &self.counters, &self.options.brokers())?;
+        let rounds: Vec<_> = cleaners.into_iter().map(clean).collect();
         join_all(rounds).await.into_iter().sum()
     }
 
@@ -62,10 +66,11 @@ impl<D: Database> DeliveryBackend for Inbox<D> {
         &self,
         group: &str,
         counters: ConsumerCounters,
+        brokers: ClientOptions,
         stopped: CancellationToken,
     ) -> Result<(), DatabaseError> {
         self.prepare_group(group).await?;
-        for cleaner in self.cleaners(group, &counters.counters)? {
+        for cleaner in self.cleaners(group, &counters.counters, &brokers)? {
             counters.supervisor.spawn("the inbox cleanup task", cleaner.run_until(stopped.clone()));
         }
         for (index, shard) in self.shards.iter().enumerate() {

@@ -264,13 +264,20 @@ impl<D: Database> Inbox<D> {
         })
     }
 
-    pub(super) fn cleaners(&self, group: &str, counters: &TxnCounters) -> Result<Vec<InboxCleaner>, DatabaseError> {
+    pub(super) fn cleaners(
+        &self,
+        group: &str,
+        counters: &TxnCounters,
+        brokers: &mq_client::ClientOptions,
+    ) -> Result<Vec<InboxCleaner>, DatabaseError> {
         let cleaner = |pool| InboxCleaner {
             pool,
             groups: vec![GroupId::of(group)],
             retention: Some(self.retention),
             delete_delay: self.delete_delay,
             lag: counters.add_cleaner(),
+            brokers: brokers.clone(),
+            listings: parking_lot::Mutex::default(),
         };
         Ok(self.pools(SdkPool::DEFAULT_LOCK_TIMEOUT)?.into_iter().map(cleaner).collect())
     }

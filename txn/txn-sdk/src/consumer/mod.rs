@@ -143,6 +143,15 @@ struct ConsumerOptions {
     supervisor: Supervisor,
 }
 
+impl ConsumerOptions {
+    /// Returns the options of the client with which the inbox's cleaner asks the brokers.
+    fn brokers(&self) -> mq_client::ClientOptions {
+        let mut options = mq_client::ClientOptions::new(self.name_servers.as_str());
+        options.security.clone_from(&self.security);
+        options
+    }
+}
+
 /// The counters of a consumer.
 #[derive(Clone, Debug)]
 pub struct ConsumerCounters {

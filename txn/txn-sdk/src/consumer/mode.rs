@@ -23,6 +23,7 @@ pub trait DeliveryBackend: Send + Sync + 'static {
         &self,
         _group: &str,
         _: ConsumerCounters,
+        _brokers: mq_client::ClientOptions,
         _stopped: CancellationToken,
     ) -> impl Future<Output = Result<(), DatabaseError>> + Send {
         std::future::ready(Ok(()))

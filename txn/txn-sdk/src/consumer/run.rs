@@ -153,7 +153,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
         let _registration =
             RunningConsumer { name_servers: self.options.name_servers.clone(), group: self.group.clone(), filters }
                 .register()?;
-        self.mode.start(&self.group, self.counters(), stopped).await?;
+        self.mode.start(&self.group, self.counters(), self.options.brokers(), stopped).await?;
         let draining = AtomicBool::new(false);
         let mut membership = Box::pin(self.keep_membership(hand_over, &draining, shutdown));
         let mut running = FuturesUnordered::new();

@@ -139,6 +139,8 @@ statements! {
         FindInboxIdentity = "find_inbox_identity",
         FindOldInboxRow = "find_old_inbox_row",
         DeleteOldInboxRows = "delete_old_inbox_rows",
+        ExtendInboxExemptions = "extend_inbox_exemptions",
+        DeleteInboxExemptions = "delete_inbox_exemptions",
         SelectRetentions = "select_retentions",
         SetRetention = "set_retention",
     }

@@ -2,6 +2,7 @@
 
 mod cleaner;
 pub(crate) mod key;
+mod needed;
 mod search;
 
 pub(crate) use cleaner::{DEFAULT_DELETE_DELAY, DEFAULT_RETENTION, InboxCleaner};

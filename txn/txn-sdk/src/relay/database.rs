@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use mq_client::Supervisor;
+use mq_client::{ClientOptions, Supervisor};
 use tokio::time::{Instant, sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -44,6 +44,8 @@ pub(super) struct DatabaseTask {
     pub(super) pool: SdkPool,
     pub(super) options: RelayDatabaseOptions,
     pub(super) on_outage: Box<dyn Fn() + Send + Sync>,
+    /// For the cleaner of the inbox.
+    pub(super) brokers: ClientOptions,
     /// In the order of the options' groups. There is at least one.
     pub(super) groups: Vec<Arc<GroupClient>>,
     pub(super) table: Arc<DatabaseTable>,
@@ -158,7 +160,8 @@ impl DatabaseTask {
 
     fn spawn_cleaners(&self, stores: &[MarkerStore], stopped: &CancellationToken) {
         let lag = self.table.read()[self.index].inbox_lag.clone();
-        let cleaner = InboxCleaner::for_relay(self.pool.clone(), &self.options.consumer_groups, lag);
+        let cleaner =
+            InboxCleaner::for_relay(self.pool.clone(), &self.options.consumer_groups, lag, self.brokers.clone());
         let shutdown = stopped.clone();
         self.supervisor.spawn("the inbox cleanup task", async move {
             shutdown.run_until_cancelled(cleaner.round()).await;

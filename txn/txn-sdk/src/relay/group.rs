@@ -43,6 +43,14 @@ pub(super) struct GroupOptions {
     pub(super) tasks: TaskTracker,
 }
 
+impl GroupOptions {
+    pub(super) fn client_options(&self) -> ClientOptions {
+        let mut options = ClientOptions::new(self.name_servers.as_str());
+        options.security.clone_from(&self.security);
+        options
+    }
+}
+
 /// Each group has a client of its own, because a broker limits the checkbacks of a connection.
 pub(super) struct GroupClient {
     name: String,
@@ -62,9 +70,7 @@ impl GroupClient {
         table: Arc<DatabaseTable>,
     ) -> Result<Self, Box<ClientError>> {
         topic::check_group(&name).map_err(|error| ClientError::Invalid(error.to_string()))?;
-        let mut client_options = ClientOptions::new(options.name_servers.as_str());
-        client_options.security.clone_from(&options.security);
-        Client::new(client_options)?.close();
+        Client::new(options.client_options())?.close();
         let counters = Arc::default();
         Ok(Self { name, options, table, producer: SetOnce::new(), counters, last_logged: Mutex::default() })
     }

@@ -168,6 +168,7 @@ impl TxnRelay {
         let tasks = TaskTracker::new();
         let stopped = CancellationToken::new();
         let options = GroupOptions { name_servers, security, supervisor: supervisor.clone(), tasks: tasks.clone() };
+        let brokers = options.client_options();
         let mut groups = BTreeMap::new();
         for name in databases.iter().flat_map(|database| &database.options.groups) {
             if !groups.contains_key(name) {
@@ -189,6 +190,7 @@ impl TxnRelay {
                 groups: options.groups.iter().map(|name| groups[name].clone()).collect(),
                 options,
                 on_outage,
+                brokers: brokers.clone(),
                 table: table.clone(),
                 tasks: tasks.clone(),
                 supervisor: supervisor.clone(),

@@ -21,8 +21,8 @@ pub(crate) enum ExpiringRows {
     OrderKeys(GroupId),
     /// A group's rows in MySQL's `checkback_outbox_key`. They are only locks, so any that is not held may be deleted.
     OutboxKeys(String),
-    /// The rows of messages that were born before the horizon. A negative time marks the partial effect of a handler in another
-    /// language, and that row waits for an operator.
+    /// The rows of messages that were born before the horizon, and have no exemption. A negative time marks the partial effect
+    /// of a handler in another language, and that row waits for an operator.
     Inbox {
         subscription: SubscriptionId,
         horizon: UnixMillis,

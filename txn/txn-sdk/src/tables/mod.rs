@@ -1,6 +1,7 @@
 //! The SDK's tables, with one function for each query. The SQL is in `database/statements`. The callers decide what the rows mean.
 
 pub(crate) mod direct_topic;
+pub(crate) mod exemption;
 pub(crate) mod expiry;
 pub(crate) mod identity;
 pub(crate) mod inbox;

@@ -116,7 +116,8 @@ async fn run_on<D: OrderDatabase>(options: &InboxServiceBenchOptions) -> Result<
     let txn = Box::pin(TxnProducer::connect(&options.name_servers, &database, &options.group, [EFFECTS_TOPIC])).await?;
     let inbox = Inbox::for_producer(&txn);
     let expiry = options.expiry_start_ms.map(|start_ms| SimulatedExpiry {
-        cleaner: build_consumer(inbox.clone().delete_delay(Duration::ZERO), topic, options),
+        // It asks no broker, because the backlog would look old by the simulated clock.
+        cleaner: Consumer::builder("no broker").group(&options.group).inbox(inbox.clone().delete_delay(Duration::ZERO)),
         start_ms,
         step_ms: options.expiry_step_ms,
     });

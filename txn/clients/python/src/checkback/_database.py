@@ -290,10 +290,15 @@ def _explain(error: Exception) -> CheckbackError:
 
 async def _require_remembered(transaction: _Transaction, rows: Sequence[Parameters]) -> None:
     """Call it after the insert. Cleanup raises the horizon before it deletes, so the check then misses no deletion."""
-    oldest: Any = min(rows, key=lambda row: row["born_ms"] or 0)
-    if oldest["now_ms"] - oldest["born_ms"] > _RECENT_MS and (found := await transaction.select("horizon", oldest)):
-        raise TooOldError(
-            f"the message is older than the inbox's horizon (born_ms {oldest['born_ms']}, horizon_ms {found[0][0]}), "
-            "so it may have had its effect: to handle it anyway, set allow_until_ms in checkback_inbox_horizon "
-            f"for subscription_id {oldest['subscription_id']}"
-        )
+    by_age: list[Any] = list(rows)
+    for oldest in sorted(by_age, key=lambda row: row["born_ms"] or 0):
+        is_old = oldest["now_ms"] - oldest["born_ms"] > _RECENT_MS
+        if not is_old or not (found := await transaction.select("horizon", oldest)):
+            return
+        # 0 stands for an exemption, which says nothing about the next row.
+        if horizon := found[0][0]:
+            raise TooOldError(
+                f"the message is older than the inbox's horizon (born_ms {oldest['born_ms']}, horizon_ms {horizon}), "
+                "so it may have had its effect: to handle it anyway, set allow_until_ms in checkback_inbox_horizon "
+                f"for subscription_id {oldest['subscription_id']}"
+            )

@@ -370,10 +370,19 @@ SELECT created_ms AS age FROM $schema.checkback_inbox FORCE INDEX (checkback_inb
 WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end ORDER BY created_ms LIMIT 1 OFFSET $skipped
 
 -- name: delete_old_inbox_rows
-DELETE expired FROM (SELECT row_key FROM $schema.checkback_inbox FORCE INDEX (checkback_inbox_age)
+DELETE expired FROM (SELECT row_key FROM $schema.checkback_inbox i FORCE INDEX (checkback_inbox_age)
     WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end AND born_ms >= 0 AND born_ms < $horizon_ms
+    AND (SELECT 1 FROM $schema.checkback_inbox exemption
+        WHERE exemption.row_key = CAST(CONCAT('checkback_exemption_', i.subscription_id, '_', i.born_ms) AS BINARY)) IS NULL
     ORDER BY created_ms LIMIT $limit FOR UPDATE SKIP LOCKED) AS due
 STRAIGHT_JOIN $schema.checkback_inbox AS expired FORCE INDEX (PRIMARY) USING (row_key)
+
+-- name: extend_inbox_exemptions
+UPDATE $schema.checkback_inbox FORCE INDEX (PRIMARY) SET created_ms = $day WHERE row_key IN ({$row_key}) AND created_ms < $day
+AND (created_ms > 0 OR born_ms >= coalesce((SELECT horizon_ms FROM $schema.checkback_inbox_horizon WHERE subscription_id = $subscription_id), 0))
+
+-- name: delete_inbox_exemptions
+DELETE $schema.checkback_inbox FROM $schema.checkback_inbox FORCE INDEX (PRIMARY) WHERE row_key IN ({$row_key}) AND created_ms < $day
 
 -- name: select_retentions
 SELECT consumer_group, retention_ms FROM $schema.checkback_inbox_group

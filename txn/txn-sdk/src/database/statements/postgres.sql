@@ -340,11 +340,20 @@ WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms
 
 -- name: delete_old_inbox_rows
 DELETE FROM $schema.checkback_inbox WHERE ctid = ANY (ARRAY(
-    SELECT ctid FROM $schema.checkback_inbox
+    SELECT ctid FROM $schema.checkback_inbox i
     WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end AND born_ms >= 0 AND born_ms < $horizon_ms
+    AND (SELECT 1 FROM $schema.checkback_inbox exemption
+        WHERE exemption.row_key = convert_to(concat('checkback_exemption_', i.subscription_id, '_', i.born_ms), 'UTF8')) IS NULL
     ORDER BY created_ms LIMIT $limit FOR UPDATE SKIP LOCKED))
 AND coalesce(subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end
     AND born_ms >= 0 AND born_ms < $horizon_ms, false)
+
+-- name: extend_inbox_exemptions
+UPDATE $schema.checkback_inbox SET created_ms = $day WHERE row_key = ANY ($row_key) AND created_ms < $day
+AND (created_ms > 0 OR born_ms >= coalesce((SELECT horizon_ms FROM $schema.checkback_inbox_horizon WHERE subscription_id = $subscription_id), 0))
+
+-- name: delete_inbox_exemptions
+DELETE FROM $schema.checkback_inbox WHERE row_key = ANY ($row_key) AND created_ms < $day
 
 -- name: select_retentions
 /*NO LOAD BALANCE*/ SELECT consumer_group, retention_ms FROM $schema.checkback_inbox_group

@@ -237,9 +237,18 @@ SELECT created_ms AS age FROM checkback_inbox INDEXED BY checkback_inbox_age
 WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end ORDER BY created_ms LIMIT 1 OFFSET $skipped
 
 -- name: delete_old_inbox_rows
-DELETE FROM checkback_inbox WHERE row_key IN (SELECT row_key FROM checkback_inbox INDEXED BY checkback_inbox_age
+DELETE FROM checkback_inbox WHERE row_key IN (SELECT row_key FROM checkback_inbox i INDEXED BY checkback_inbox_age
     WHERE subscription_id = $subscription_id AND created_ms >= $start AND created_ms < $end AND born_ms >= 0 AND born_ms < $horizon_ms
+    AND (SELECT 1 FROM checkback_inbox exemption
+        WHERE exemption.row_key = CAST('checkback_exemption_' || i.subscription_id || '_' || i.born_ms AS BLOB)) IS NULL
     ORDER BY created_ms LIMIT $limit)
+
+-- name: extend_inbox_exemptions
+UPDATE checkback_inbox SET created_ms = $day WHERE row_key IN ({$row_key}) AND created_ms < $day
+AND (created_ms > 0 OR born_ms >= coalesce((SELECT horizon_ms FROM checkback_inbox_horizon WHERE subscription_id = $subscription_id), 0))
+
+-- name: delete_inbox_exemptions
+DELETE FROM checkback_inbox WHERE row_key IN ({$row_key}) AND created_ms < $day
 
 -- name: select_retentions
 SELECT consumer_group, retention_ms FROM checkback_inbox_group

@@ -6,7 +6,6 @@ import java.sql.PreparedStatement;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Collection;
-import java.util.Collections;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Map;
@@ -196,7 +195,7 @@ final class InboxDatabase {
             execute(jdbc, InboxStatement.RETAIN, parameters);
             return false;
         }
-        requireRemembered(jdbc, Collections.min(rows, Comparator.comparingLong(InboxRow::bornMs)));
+        requireRemembered(jdbc, rows);
         if (database.dialect() == Dialect.POSTGRESQL) {
             execute(jdbc, InboxStatement.GUARD, List.of());
         }
@@ -218,14 +217,21 @@ final class InboxDatabase {
     }
 
     /** Call it after the insert. Cleanup raises the horizon before it deletes, so the check then misses no deletion. */
-    private void requireRemembered(JdbcTemplate jdbc, InboxRow oldest) {
-        if (System.currentTimeMillis() - oldest.bornMs() < RECENT_MS) {
-            return;
-        }
-        for (long horizonMs : query(jdbc, InboxStatement.HORIZON, parametersOf(List.of(oldest)), (row, index) -> row.getLong(1))) {
-            throw new RejectedBatchException("the message is older than the inbox's horizon (born_ms " + oldest.bornMs()
-                    + ", horizon_ms " + horizonMs + "), so it may have had its effect: to handle it anyway,"
-                    + " set allow_until_ms in checkback_inbox_horizon for subscription_id " + oldest.subscriptionId());
+    private void requireRemembered(JdbcTemplate jdbc, List<InboxRow> rows) {
+        for (InboxRow oldest : rows.stream().sorted(Comparator.comparingLong(InboxRow::bornMs)).toList()) {
+            if (System.currentTimeMillis() - oldest.bornMs() < RECENT_MS) {
+                return;
+            }
+            List<Long> found = query(jdbc, InboxStatement.HORIZON, parametersOf(List.of(oldest)), (row, index) -> row.getLong(1));
+            if (found.isEmpty()) {
+                return;
+            }
+            // 0 stands for an exemption, which says nothing about the next row.
+            if (found.get(0) != 0L) {
+                throw new RejectedBatchException("the message is older than the inbox's horizon (born_ms " + oldest.bornMs()
+                        + ", horizon_ms " + found.get(0) + "), so it may have had its effect: to handle it anyway,"
+                        + " set allow_until_ms in checkback_inbox_horizon for subscription_id " + oldest.subscriptionId());
+            }
         }
     }
 
