@@ -430,7 +430,7 @@ async fn each_group_forgets_its_own_messages_in_its_own_time<D: TestDatabase>(en
     const DAY: Duration = Duration::from_secs(24 * 3600);
     let file = ScratchDatabase::with_orders(engine).await;
     let consumer = |group: &str, inbox: Inbox<D>| {
-        let builder = Consumer::builder("127.0.0.1:1").group(group).inbox(inbox);
+        let builder = Consumer::builder("no broker").group(group).inbox(inbox);
         builder.on("ORDER_PAID", async |tx, _: Msg<OrderPaid>| D::run(tx, INSERT_ORDER).await)
     };
     let (short, long) = (

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use mq_client::{Message, ReceivedMessage};
+use mq_admin::Admin;
+use mq_client::{ClientOptions, Message, Producer, ReceivedMessage};
 use mq_protocol::ids::UnixMillis;
 use mq_test_support::eventually;
+use mq_testkit::cluster::{Cluster, ClusterOptions};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use txn_sdk::{Consumer, DedupeKey, DeliveryResult, Inbox, Msg, RelayDatabaseOptions, TxnRelay};
 
@@ -14,7 +16,6 @@ use crate::{
     producer::{GROUP_ID, INSERT_ORDER, LONG, message, pay, producer, sample},
 };
 
-const NO_BROKER: &str = "127.0.0.1:1";
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// The `subscription_id` of the groups `red-packet` and `b` with the topic `PAID`.
 const SUBSCRIPTION: i64 = 923_763_755_944_859_366;
@@ -28,6 +29,12 @@ on_all_databases!(
     clock_of_a_sender_cannot_push_the_horizon_ahead,
     row_stays_for_running_deliveries_after_the_horizon_is_raised,
     relay_cleans_each_group_by_its_own_retention,
+    needed_dead_letter_takes_effect_after_thirty_days,
+    needed_message_that_had_its_effect_stays_a_duplicate,
+    needed_message_adds_one_row_until_it_is_finished,
+    needed_message_that_is_already_forgotten_stays_rejected,
+    needed_message_does_not_admit_a_forgotten_one_of_its_batch,
+    needed_messages_are_not_forgotten_while_the_broker_is_down,
 );
 on_database_servers!(cleanup_does_not_wait_for_an_open_handler, cleanup_reads_each_row_a_constant_number_of_times);
 
@@ -186,8 +193,10 @@ async fn producer_and_relay_show_for_how_long_the_oldest_row_is_due<D: TestDatab
     );
     file.run(order_key.leak()).await;
     let _lock = file.lock("LOCK TABLE checkback_inbox, checkback_order IN SHARE MODE").await;
+    let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
+    let name_servers = cluster.name_servers();
     let options = RelayDatabaseOptions::default();
-    let relay = Box::pin(TxnRelay::start(NO_BROKER, file.open::<D>().await, options)).await.unwrap();
+    let relay = Box::pin(TxnRelay::start(&name_servers, file.open::<D>().await, options)).await.unwrap();
 
     let order_key_hours = || sample(&txn.counters(), "txn_oldest_due_row_seconds", None) / 3600;
     eventually("the order key is due for 3 days", async || (71..=72).contains(&order_key_hours())).await;
@@ -279,6 +288,8 @@ async fn cleanup_does_not_wait_for_an_open_handler<D: TestDatabase>(engine: Data
 }
 
 async fn relay_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine: DatabaseEngine) {
+    let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
+    let name_servers = cluster.name_servers();
     // The relay visits `a` before `b`. Either its retention or the list of groups protects `a`.
     for (days_of_a, consumer_groups) in [(90, Vec::new()), (7, vec!["b".to_owned()])] {
         let file = ScratchDatabase::with_orders(engine).await;
@@ -294,7 +305,7 @@ async fn relay_cleans_each_group_by_its_own_retention<D: TestDatabase>(engine: D
             age_rows(&file, age_days).await;
         }
         let options = RelayDatabaseOptions { consumer_groups, ..Default::default() };
-        let relay = Box::pin(TxnRelay::start(NO_BROKER, database, options)).await.unwrap();
+        let relay = Box::pin(TxnRelay::start(&name_servers, database, options)).await.unwrap();
         let horizons = "SELECT subscription_id FROM checkback_inbox_horizon ORDER BY subscription_id DESC";
         eventually("a horizon is raised", async || !file.rows(horizons).await.is_empty()).await;
         assert_eq!(file.count(horizons).await, SUBSCRIPTION_OF_B);
@@ -333,4 +344,130 @@ async fn cleanup_reads_each_row_a_constant_number_of_times<D: TestDatabase>(engi
         file.rows(counters).await.iter().map(value).sum()
     };
     assert!(reads < 8 * ROWS, "{reads} reads for {ROWS} rows");
+}
+
+/// A broker on which `red-packet` has one dead letter that was born 30 days ago, and that group's empty inbox.
+struct OldDeadLetter {
+    cluster: Cluster,
+    admin: Admin,
+    file: ScratchDatabase,
+    message: Message,
+}
+
+impl OldDeadLetter {
+    async fn start<D: TestDatabase>(engine: DatabaseEngine) -> Self {
+        let cluster = Cluster::start(ClusterOptions::fast()).await.unwrap();
+        let admin = Admin::new(ClientOptions::new(cluster.name_servers())).unwrap();
+        let message = Message::new("PAID", "1").key("order-1").born_at(UnixMillis(mq_client::now().0 - 30 * DAY_MS));
+        let producer = Producer::builder(cluster.name_servers()).send_timeout(LONG).build().await.unwrap();
+        producer.send(message.clone()).await.unwrap();
+        producer.close().await;
+
+        let old = Self { cluster, admin, file: ScratchDatabase::with_orders(engine).await, message };
+        let is_dead = async {
+            let letters = async || old.admin.newest_dead_letters("red-packet", 1).await.unwrap_or_default().len() == 1;
+            eventually("the message is a dead letter", letters).await;
+        };
+        let failing = old.consumer::<D>(false).await.max_retries(0);
+        Box::pin(failing.run_until(is_dead)).await.unwrap();
+        old
+    }
+
+    async fn consumer<D: TestDatabase>(&self, works: bool) -> Consumer<Inbox<D>> {
+        let inbox = Inbox::new(self.file.open::<D>().await).delete_delay(Duration::ZERO);
+        let consumer = Consumer::builder(self.cluster.name_servers()).group("red-packet").inbox(inbox).on(
+            "PAID",
+            async move |tx, _: Msg<u8>| {
+                D::run(tx, INSERT_ORDER).await?;
+                if works { Ok(()) } else { Err(anyhow::anyhow!("no gift left")) }
+            },
+        );
+        consumer.prepare().await.unwrap();
+        consumer
+    }
+
+    /// Handles messages of 20 and of 10 days ago. The next clean-up raises the horizon past the first one.
+    async fn handle_later_messages<D: TestDatabase>(&self) -> Consumer<Inbox<D>> {
+        let consumer = self.consumer::<D>(true).await;
+        for days_ago in [20, 10] {
+            assert_eq!(consumer.deliver(paid(days_ago)).await, DeliveryResult::Done);
+            age_rows(&self.file, 10).await;
+        }
+        consumer
+    }
+
+    /// Resends the dead letter, and runs the consumer until the database has this many orders.
+    async fn resend_until<D: TestDatabase>(&self, orders: i64) {
+        assert_eq!(self.admin.resend("red-packet", "order-1").await.unwrap(), 1);
+        let has_effect = async {
+            let is_reached = async || self.file.count("SELECT count(*) FROM orders").await == orders;
+            eventually("the dead letter takes effect", is_reached).await;
+        };
+        Box::pin(self.consumer::<D>(true).await.run_until(has_effect)).await.unwrap();
+    }
+}
+
+async fn needed_dead_letter_takes_effect_after_thirty_days<D: TestDatabase>(engine: DatabaseEngine) {
+    let old = OldDeadLetter::start::<D>(engine).await;
+    let consumer = old.handle_later_messages::<D>().await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1);
+    assert_too_old(&consumer.deliver(paid(29)).await);
+    old.resend_until::<D>(3).await;
+}
+
+async fn needed_message_that_had_its_effect_stays_a_duplicate<D: TestDatabase>(engine: DatabaseEngine) {
+    let old = OldDeadLetter::start::<D>(engine).await;
+    let committed = ReceivedMessage::undelivered(old.message.clone());
+    assert_eq!(old.consumer::<D>(true).await.deliver(committed.clone()).await, DeliveryResult::Done);
+    age_rows(&old.file, 10).await;
+    let consumer = old.handle_later_messages::<D>().await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1);
+    assert_eq!(consumer.deliver(committed).await, DeliveryResult::Duplicate);
+}
+
+async fn needed_message_adds_one_row_until_it_is_finished<D: TestDatabase>(engine: DatabaseEngine) {
+    let old = OldDeadLetter::start::<D>(engine).await;
+    let consumer = old.handle_later_messages::<D>().await;
+    let in_days = |days: i64| UnixMillis(mq_client::now().0 + days * DAY_MS);
+    for days in [0, 30] {
+        consumer.clean(in_days(days)).await.unwrap();
+        assert_eq!(old.file.count("SELECT count(*) FROM checkback_inbox").await, 2, "the newest row and the exemption");
+    }
+    old.resend_until::<D>(3).await;
+    let exemption_is_gone = async || {
+        consumer.clean(in_days(40)).await.unwrap();
+        old.file.count("SELECT count(*) FROM checkback_inbox WHERE created_ms < 1000000").await == 0
+    };
+    eventually("the exemption is deleted", exemption_is_gone).await;
+}
+
+async fn needed_message_that_is_already_forgotten_stays_rejected<D: TestDatabase>(engine: DatabaseEngine) {
+    let old = OldDeadLetter::start::<D>(engine).await;
+    let consumer = old.handle_later_messages::<D>().await;
+    let horizon = mq_client::now().0 - 25 * DAY_MS;
+    old.file.run(format!("INSERT INTO checkback_inbox_horizon VALUES ({SUBSCRIPTION}, {horizon}, 0)").leak()).await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1);
+    assert_too_old(&consumer.deliver(ReceivedMessage::undelivered(old.message.clone())).await);
+}
+
+async fn needed_message_does_not_admit_a_forgotten_one_of_its_batch<D: TestDatabase>(engine: DatabaseEngine) {
+    let old = OldDeadLetter::start::<D>(engine).await;
+    let consumer = old.handle_later_messages::<D>().await;
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 1);
+    let batching = Consumer::builder("no broker")
+        .group("red-packet")
+        .inbox(Inbox::new(old.file.open::<D>().await))
+        .on_batch("PAID", async |tx: &mut txn_sdk::Transaction<D>, _: Vec<Msg<u8>>| D::run(tx, INSERT_ORDER).await);
+    batching.prepare().await.unwrap();
+    let results = batching.deliver_batch(vec![ReceivedMessage::undelivered(old.message.clone()), paid(29)]).await;
+    assert_eq!(results[0], DeliveryResult::Done);
+    assert_too_old(&results[1]);
+}
+
+async fn needed_messages_are_not_forgotten_while_the_broker_is_down<D: TestDatabase>(engine: DatabaseEngine) {
+    let mut old = OldDeadLetter::start::<D>(engine).await;
+    let consumer = old.handle_later_messages::<D>().await;
+    old.cluster.stop_broker().await.unwrap();
+    assert_eq!(consumer.clean(mq_client::now()).await.unwrap(), 0);
+    assert_eq!(old.file.count("SELECT count(*) FROM checkback_inbox_horizon").await, 0);
 }

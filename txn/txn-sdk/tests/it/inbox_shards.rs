@@ -62,7 +62,7 @@ async fn each_shard_gets_a_batch_of_its_own_messages() {
 async fn each_shard_is_cleaned() {
     let (shards, pools) = two_shards().await;
     let inbox = Inbox::with_shards(pools).shard_by(shard_of).delete_delay(Duration::ZERO);
-    let consumer = Consumer::builder("127.0.0.1:1").group("red-packet").inbox(inbox);
+    let consumer = Consumer::builder("no broker").group("red-packet").inbox(inbox);
     let consumer = consumer.on("ORDER_PAID", insert_order::<SqlitePool>);
     consumer.prepare().await.unwrap();
     assert_eq!(consumer.deliver_batch(vec![paid(1), paid(2)]).await, [Done, Done]);

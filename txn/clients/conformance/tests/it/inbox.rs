@@ -33,6 +33,10 @@ in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allo
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
 );
+in_each_language!(needed_dead_letter_takes_effect_before_the_horizon:
+    go_on_sqlite(GO_SQL, Sqlite),
+    python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+);
 on_postgres!(delay_does_not_count_as_age:
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
@@ -99,6 +103,30 @@ async fn message_before_the_horizon_is_rejected_unless_an_operator_allows_it(
     database.execute("UPDATE checkback_inbox_horizon SET allow_until_ms = 9000000000000000").await;
     deployment.send(Message::new(TOPIC, "allowed").born_at(UnixMillis(1999))).await;
     assert_eq!(service.responses("allowed", 1).await, ["handled"]);
+}
+
+async fn needed_dead_letter_takes_effect_before_the_horizon(variant: Variant, engine: impl Into<Engine>) {
+    let deployment = Deployment::start(ServiceDatabase::create(engine).await, "").await;
+    let database = &deployment.database;
+    database.create_tables().await;
+    deployment.forbid_retries().await;
+    // A horizon makes the message fail once. The inbox then starts afresh, and has no row of the message.
+    database.execute(&format!("INSERT INTO checkback_inbox_horizon VALUES ({SUBSCRIPTION_ID}, 2000, 0)")).await;
+    let mut service = deployment.driver(variant).await;
+    assert_eq!(service.run("consume", CONSUMER_GROUP).await, "done");
+    deployment.send(Message::new(TOPIC, "needed").key("needed").born_at(UnixMillis(1000))).await;
+    deployment.wait_for_dead_letters(&["needed"]).await;
+    database.execute("DELETE FROM checkback_inbox_horizon").await;
+
+    let row = |key: &str, ms: i64| format!("({SUBSCRIPTION_ID}, {ms}, {ms}, '{key}', NULL)");
+    let rows = [row("old", 2_000_000), row("later", 1_000_000_000)].join(", ");
+    database.execute(&format!("INSERT INTO checkback_inbox VALUES {rows}")).await;
+    let _relay = deployment.start_relay();
+    let horizons = "SELECT CONCAT(horizon_ms, '') FROM checkback_inbox_horizon";
+    eventually("the relay raises the horizon", async || equal(database.texts(horizons).await, ["2000001"])).await;
+
+    assert_eq!(deployment.admin.resend(CONSUMER_GROUP, "needed").await.unwrap(), 1);
+    eventually("the dead letter takes effect", async || equal(database.effects().await, ["needed"])).await;
 }
 
 async fn delay_does_not_count_as_age(variant: Variant, engine: impl Into<Engine>) {
