@@ -49,7 +49,9 @@ impl DatabaseUrl {
         let mut hosts = Vec::new();
         for host in syntax::split_hosts(address) {
             let mut url = Url::parse(&format!("{scheme}://{host}")).map_err(|_| UrlError::Malformed)?;
-            if url.fragment().is_some() || (is_jdbc && !url.has_host()) {
+            // JDBC's `address=(host=db)(password=…)` would pass for a host's name, which is shown to others.
+            let has_options = url.host_str().is_some_and(|name| name.contains(['(', '=']));
+            if has_options || url.fragment().is_some() || (is_jdbc && !url.has_host()) {
                 return Err(UrlError::Malformed);
             }
             if engine == Engine::Postgres {
@@ -142,7 +144,11 @@ mod tests {
 
     #[test]
     fn rest_of_a_password_is_not_named_as_an_option() {
-        for url in ["postgres://db/shop?password=a&hunter2", "mysql://shop:12?hunter=2@db/shop"] {
+        for url in [
+            "postgres://db/shop?password=a&hunter2",
+            "mysql://shop:12?hunter=2@db/shop",
+            "jdbc:mysql://address=(host=db)(password=hunter2)/shop",
+        ] {
             assert_eq!(DatabaseUrl::parse(url, None).err(), Some(UrlError::Malformed), "{url}");
         }
     }
