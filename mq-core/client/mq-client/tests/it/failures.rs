@@ -479,8 +479,10 @@ async fn outage_logs_one_line_at_each_end() {
     };
     let _cluster = cluster.restart_broker(retrying).await;
     eventually("the recovery", async || count("is reachable again") > 0).await;
-    // A stopping broker may reject a request before it closes the connection.
-    let warnings = log().lines().filter(|line| line.contains("WARN mq_client") && !line.contains("rejected")).count();
+    // A stopping broker may reject a request before it closes the connection. One that has waited for the new connection
+    // may have no time left for its response.
+    let is_of_one_request = |line: &str| line.contains("rejected") || line.contains("did not respond");
+    let warnings = log().lines().filter(|line| line.contains("WARN mq_client") && !is_of_one_request(line)).count();
     assert_eq!([warnings, count("is unreachable"), count("is reachable again")], [1, 1, 1], "{}", log());
     consumer.shut_down().await;
 }

@@ -59,7 +59,8 @@ fn steps(invisible_ms: i64) -> PopMessage {
 /// Sends a job, and pops it for a millisecond.
 fn abandon_job(clients: &Clients, name: &'static str) {
     clients.send(Message::new("jobs", name));
-    assert_eq!(pop(clients, &jobs(1), 1).len(), 1);
+    // A slow pop for more messages could get the retry, too.
+    assert_eq!(pop(clients, &PopMessage { max_msg_nums: 1, ..jobs(1) }, 1).len(), 1);
 }
 
 /// Pops and acknowledges at least `count` messages, and describes them.
