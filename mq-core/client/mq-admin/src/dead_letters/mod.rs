@@ -60,6 +60,17 @@ impl Admin {
         resend_all(scan, format!("dead letter {offset_id} was resent or dismissed already")).await.map(drop)
     }
 
+    /// Resends the open dead letters that this message has become in a group, and returns their number.
+    pub async fn resend_letters_of(&self, group: &str, message: &ReceivedMessage) -> Result<u64, ClientError> {
+        let (key, topic) = (Some(message.message_id.to_string()), Some(message.topic.to_string()));
+        let mut scan = self.dead_letters(group, DeadLetterFilter { key, topic, ..DeadLetterFilter::default() }).await?;
+        let mut outcome = DeadLetterOutcome::default();
+        while !scan.is_done() {
+            scan.change_next(DeadLetterAction::Resend, &mut outcome).await?;
+        }
+        outcome.failure.map_or(Ok(outcome.changed), |failure| Err(ClientError::Invalid(failure)))
+    }
+
     /// Delivers a stored message again, to this group alone. An inbox that has the message skips it.
     pub async fn redeliver(&self, group: &str, message: &ReceivedMessage) -> Result<(), ClientError> {
         let body = RedeliveryRequest { group: group.to_owned(), log_offset: message.log_offset };

@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use mq_client::ClientError;
 use mq_protocol::body::to_json;
-use mq_protocol::codes::request;
+use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::dead_letter::{
     DeadLetterChange, DeadLetterCursor, DeadLetterErrorGroup, DeadLetterErrorSummary, DeadLetterFilter, DeadLetterId,
@@ -13,9 +14,14 @@ use mq_protocol::dead_letter::{
 };
 use mq_protocol::topic;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::{DeadLetter, apache, id_of};
 use crate::{Admin, Master};
+
+/// One step of a resend may use up several seconds of its user's quota. The next one waits this long for it.
+const MAX_QUOTA_WAIT: Duration = Duration::from_secs(60);
+const QUOTA_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeadLetterAction {
@@ -155,7 +161,17 @@ impl<'a> DeadLetterScan<'a> {
         let change: Option<DeadLetterChange> = match action {
             DeadLetterAction::Resend => {
                 let body = DeadLetterResendRequest { selection: selection.clone(), body: None };
-                admin.ask_if_supported(master, request::RESEND_DEAD_LETTERS, &body).await?
+                let deadline = Instant::now() + MAX_QUOTA_WAIT;
+                loop {
+                    match admin.ask_if_supported(master, request::RESEND_DEAD_LETTERS, &body).await {
+                        Err(ClientError::Call(error))
+                            if error.code() == Some(response::SYSTEM_BUSY) && Instant::now() < deadline =>
+                        {
+                            sleep(QUOTA_PAUSE).await;
+                        }
+                        answer => break answer?,
+                    }
+                }
             }
             DeadLetterAction::Dismiss => {
                 admin.ask_if_supported(master, request::DISMISS_DEAD_LETTERS, selection).await?

@@ -151,6 +151,16 @@ pub(crate) async fn resend(
 ) -> ApiResult<ActionResponse> {
     confirmed(&confirm, &group)?;
     let message = existing(&console, &offset_id).await?;
+    // Otherwise the dead letter would stay open, and be sent a second time.
+    let resent = match console.admin.resend_letters_of(&group, &message).await {
+        Err(error) if error.is_denied() => 0,
+        resent => resent?,
+    };
+    if resent > 0 {
+        let command = console.lines.admin("message resend").argument(&group).option("key", &message.message_id).end();
+        let done = format!("group {group} gets its dead letter of this message again");
+        return Ok(Json(ActionResponse { done, command: Some(command) }));
+    }
     let consumers = GroupConsumers::fetch(&console.admin, &group).await?;
     if consumers.only_pop(&message) {
         console.admin.redeliver(&group, &message).await?;

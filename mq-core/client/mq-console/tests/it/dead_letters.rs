@@ -114,6 +114,21 @@ async fn remedy_under_one_dead_letter_sends_no_other_of_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn resend_on_the_page_of_a_message_closes_its_dead_letter() {
+    let (console, _cluster) = TestConsole::start(ClusterOptions::default(), 1).await;
+    let consumer = console.consumer(GROUP).concurrent(HandledBodies::default().unless(|_| true));
+    let consumer = consumer.options(|options| options.max_reconsume_times = Some(0)).start().await.unwrap();
+    let sent = console.send("paid").await;
+    console.until(ERRORS, |preview| preview["count"] == 1).await;
+    consumer.shut_down().await;
+
+    let resend = format!("/api/messages/{}/resend", sent.offset_message_id);
+    console.post(&resend, json!({"group": GROUP, "confirm": GROUP})).await;
+    let all = console.get("/api/dead-letters/packers?all=true").await;
+    assert_eq!(column(rows(&all), "/state"), ["resent"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn message_is_resent_to_an_online_consumer_that_pops() {
     let (console, cluster) = start().await;
     let sent = console.send("paid").await;

@@ -93,11 +93,7 @@ async fn damaged_delayed_message_is_skipped_and_blocks_no_other() {
     for (level, body) in [("1", "damaged"), ("1", "behind it"), ("2", "another level")] {
         client.send(SendBuilder::to("T").property("DELAY", level).body(body)).await;
     }
-    let log = env.backend.open("commitlog/00000000000000000000").unwrap();
-    let mut bytes = vec![0; 4096];
-    log.read_at(0, &mut bytes).unwrap();
-    let at = bytes.windows(7).position(|window| window == b"damaged").expect("it is in the log");
-    log.write_at(at as u64, b"DAMAGED").unwrap();
+    env.damage_log(b"damaged");
     // Levels that become due together have no order.
     env.clock.advance(Duration::from_secs(1));
     eventually("the first level is delivered", async || equal(client.max_offset("T", 0).await, 1)).await;

@@ -51,6 +51,21 @@ impl BrokerEnv {
         Self { backend, clock: Arc::new(ManualClock::at(START)), directory }
     }
 
+    /// Changes the first place at which the first 64 KiB of a log file have this text.
+    pub(crate) fn damage_log(&self, text: &[u8]) {
+        let mut names: Vec<_> = self.backend.list("commitlog").unwrap().into_iter().map(|entry| entry.name).collect();
+        names.sort();
+        for name in names {
+            let file = self.backend.open(&format!("commitlog/{name}")).unwrap();
+            let mut bytes = vec![0; 64 << 10];
+            file.read_at(0, &mut bytes).unwrap();
+            if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+                return file.write_at(at as u64, &text.to_ascii_uppercase()).unwrap();
+            }
+        }
+        panic!("the log lacks {}", String::from_utf8_lossy(text));
+    }
+
     /// Returns once the threads of an abandoned broker have released the store.
     pub(crate) async fn wait_unlocked(&self) {
         eventually("the broker's threads release the store", async || self.backend.lock("lock").map(drop)).await;

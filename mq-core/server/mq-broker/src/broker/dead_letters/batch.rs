@@ -56,8 +56,7 @@ impl RangeRead {
     }
 
     /// Reads for a caller on the blocking pool that cannot continue later. Its thread waits for a pending read.
-    pub(crate) fn run_in_place(&self, log: &Log) -> Result<MessageBatch, BrokerError> {
-        let mut reader = QueueReader::default();
+    pub(crate) fn run_in_place(&self, log: &Log, mut reader: QueueReader) -> Result<MessageBatch, BrokerError> {
         for _ in 0..MAX_WAITS {
             if let Some(batch) = self.attempt(log, &mut reader)? {
                 return Ok(batch);
@@ -72,6 +71,7 @@ impl RangeRead {
         let mut messages = Vec::new();
         let mut bytes = 0;
         let mut has_advanced = false;
+        let mut max_per_pull = self.max_messages;
         for range in &self.ranges {
             let mut from = range.start;
             while from < range.end {
@@ -80,10 +80,16 @@ impl RangeRead {
                 }
                 let in_range = usize::try_from(range.end.0 - from.0).unwrap_or(usize::MAX);
                 let room = self.max_messages - messages.len();
-                let limits = PullLimits { messages: in_range.min(room), bytes: MAX_BATCH_BYTES - bytes };
+                let limits =
+                    PullLimits { messages: in_range.min(room).min(max_per_pull), bytes: MAX_BATCH_BYTES - bytes };
                 let (pulled, decoded) = match self.pull(log, reader, from, limits) {
                     Ok(Some((pulled, decoded))) if pulled.next > from => (pulled, decoded),
                     Ok(None) if !has_advanced => return Ok(None),
+                    // One damaged message fails a whole pull, so single ones have to find it.
+                    Err(error) if error.kind() == ErrorKind::Internal && limits.messages > 1 => {
+                        max_per_pull = 1;
+                        continue;
+                    }
                     Err(error) if !has_advanced => return Err(error),
                     _ => return Ok(Some(MessageBatch { messages, next: Some(from) })),
                 };

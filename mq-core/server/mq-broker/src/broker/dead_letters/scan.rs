@@ -28,6 +28,8 @@ pub(crate) struct DeadLetterScan {
     pub(crate) start: DeadLetterCursor,
     /// It has no empty span.
     pub(crate) rest: DeadLetterCursor,
+    /// Why this step has left out a dead letter that it could not read.
+    pub(crate) damage: Option<String>,
 }
 
 impl DeadLetterScan {
@@ -49,7 +51,7 @@ impl DeadLetterScan {
             None => whole_topic(broker, &topic::dead_letter_topic(&group))?,
         };
         start.spans.retain(|span| span.from < span.until);
-        Ok(Self { group, filter, rest: start.clone(), start })
+        Ok(Self { group, filter, rest: start.clone(), start, damage: None })
     }
 
     /// Returns true if the states and ids alone do not tell what the filter selects.
@@ -85,6 +87,12 @@ impl DeadLetterScan {
         let next = selected.next().map(|stored| stored.queue_offset).or(batch.next);
         self.advance(next);
         taken
+    }
+
+    /// Ends a step behind a dead letter that cannot be read, so that it keeps nobody from the others.
+    pub(crate) fn step_over(&mut self, offset: QueueOffset, error: &BrokerError) {
+        self.damage = Some(error.to_string());
+        self.advance(Some(offset.plus(1)));
     }
 
     /// Continues the first span at `next`. `None` ends it.

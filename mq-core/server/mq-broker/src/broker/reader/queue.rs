@@ -66,6 +66,8 @@ pub(crate) struct QueueReader {
     pending: Option<ArchiveRead<FetchedQueue>>,
     /// True if `pending` comes from [`QueueReader::seek`].
     is_seeking: bool,
+    /// True if it also returns the retries and dead letters of deleted topics.
+    shows_deleted: bool,
 }
 
 struct FetchedQueue {
@@ -80,6 +82,11 @@ fn fetch_queue(topic: &str, queue: QueueId, fetch: ArchiveRead<FetchedRecords>) 
 }
 
 impl QueueReader {
+    /// Makes a reader for the broker's own use, from which no deleted topic's copy is hidden.
+    pub(crate) fn with_deleted_copies() -> Self {
+        Self { shows_deleted: true, ..Self::default() }
+    }
+
     /// Makes a reader that is pending if a read at one of these positions would be. It prefers the first of them.
     pub(crate) fn at_positions(log: &Log, positions: impl FnOnce() -> Vec<(GroupQueue, QueueOffset)>) -> Self {
         if log.archive.is_none() && log.carried.is_empty() {
@@ -107,7 +114,7 @@ impl QueueReader {
     pub(crate) fn select(&mut self, log: &Log, read: QueueRead<'_>) -> Result<Option<PulledRecords>, BrokerError> {
         let QueueRead { topic, queue, from, limits, selector, conflict, hook } = read;
         let accepts = |tags_code| conflict.is_some() || selector.is_none_or(|selector| selector.may_match(tags_code));
-        let may_hide = log.deleted_copies.applies_to(topic);
+        let may_hide = !self.shows_deleted && log.deleted_copies.applies_to(topic);
         let decide = |record: &[u8]| {
             if may_hide && log.deleted_copies.hides_record(record) { FilterDecision::Skip } else { read.decide(record) }
         };
@@ -174,7 +181,7 @@ impl QueueReader {
     pub(crate) async fn wait(mut self) -> Result<Self, BrokerError> {
         let Some(pending) = self.pending.take() else { return Ok(self) };
         let fetched = pending.await?;
-        Ok(Self { fetched: Some(fetched), ..Self::default() })
+        Ok(Self { fetched: Some(fetched), is_seeking: false, ..self })
     }
 
     /// Like [`QueueReader::wait`], but returns after `limit` at the latest. The result is pending unless the wait has

@@ -114,6 +114,7 @@ async fn redelivered_dead_letter_counts_as_resent() {
     let rows = list(&mut client, all_open(), 10).await;
     call_ok(&mut client, redeliver("g", rows[1].log_offset)).await;
     assert_eq!(states(&mut client).await, [Open, Resent]);
+    assert_eq!(client.call(redeliver("g", rows[1].log_offset)).await.code, response::ILLEGAL_OPERATION);
     assert_eq!(retried_bodies(&mut client).await, ["m1"]);
 }
 

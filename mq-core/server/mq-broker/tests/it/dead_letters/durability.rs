@@ -122,6 +122,24 @@ async fn archived_dead_letters_are_resent_and_dismissed_with_their_topic() {
     tier.remove_local_files(&mut client).await;
     assert_eq!(resend(&mut client, at([1])).await, 1);
     call_ok(&mut client, delete("U")).await;
-    assert_eq!(states(&mut client).await, [Open, Resent, Dismissed]);
+    assert_eq!(states(&mut client).await, [Open, Resent]);
+    assert_eq!(crate::retention::summary(&mut client, "g").await.open_dead_letters, 1);
     assert_eq!(retried_bodies(&mut client).await, ["m1"]);
+}
+
+#[tokio::test]
+async fn damaged_dead_letter_keeps_nobody_from_the_others_and_can_be_dismissed() {
+    let (env, _broker, mut client) = start().await;
+    client.send(letter("before")).await;
+    client.send(letter("between").body("a damaged body")).await;
+    client.send(letter("behind")).await;
+    env.damage_log(b"a damaged body");
+    assert_eq!(resend(&mut client, all_open()).await, 2);
+    assert_eq!(retried_bodies(&mut client).await, ["before", "behind"]);
+
+    let request = Command::request(request::SUMMARIZE_DEAD_LETTERS).with_body(to_json(&selection(&all_open(), None)));
+    let summary: mq_protocol::dead_letter::DeadLetterErrorSummary =
+        from_json("summary", &call_ok(&mut client, request).await.body).unwrap();
+    assert_eq!(summary.errors.iter().map(|error| error.count).sum::<u64>(), 1);
+    assert_eq!(dismiss_all(&mut client).await, 1);
 }

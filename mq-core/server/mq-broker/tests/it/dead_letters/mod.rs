@@ -57,7 +57,7 @@ fn all_open() -> DeadLetterFilter {
     DeadLetterFilter::default()
 }
 
-fn at(offsets: impl IntoIterator<Item = u64>) -> DeadLetterFilter {
+pub(crate) fn at(offsets: impl IntoIterator<Item = u64>) -> DeadLetterFilter {
     let id = |offset| DeadLetterId { queue: QueueId(0), offset: QueueOffset(offset) };
     DeadLetterFilter { ids: Some(offsets.into_iter().map(id).collect()), ..all_open() }
 }
@@ -96,11 +96,11 @@ async fn change_all(
     (changed, copies)
 }
 
-async fn resend(client: &mut Client, filter: DeadLetterFilter) -> u64 {
+pub(crate) async fn resend(client: &mut Client, filter: DeadLetterFilter) -> u64 {
     change_all(client, resend_request, &filter, None).await.0
 }
 
-async fn dismiss(client: &mut Client, filter: DeadLetterFilter) -> u64 {
+pub(crate) async fn dismiss(client: &mut Client, filter: DeadLetterFilter) -> u64 {
     change_all(client, dismiss_request, &filter, None).await.0
 }
 

@@ -21,7 +21,6 @@ async fn removal_dismisses_the_open_dead_letters_that_it_concerns() {
         ("another group", delete_group("other"), [Resent, Open, Open]),
         ("the subscription", unsubscribe("g"), [Resent, Dismissed, Open]),
         ("another group's subscription", unsubscribe("other"), [Resent, Open, Open]),
-        ("a topic", delete("U"), [Resent, Open, Dismissed]),
     ] {
         let (_env, _broker, mut client) = start().await;
         call_ok(&mut client, group("other", MAX_RETRIES)).await;
@@ -32,6 +31,16 @@ async fn removal_dismisses_the_open_dead_letters_that_it_concerns() {
         call_ok(&mut client, removal).await;
         assert_eq!(states(&mut client).await, expected, "{what}");
     }
+}
+
+#[tokio::test]
+async fn dead_letters_of_a_deleted_topic_are_neither_open_nor_listed() {
+    let (_env, _broker, mut client) = start().await;
+    add_letters(&mut client, 1).await;
+    client.send(letter("u").property(name::RETRY_TOPIC, "U")).await;
+    call_ok(&mut client, delete("U")).await;
+    assert_eq!(states(&mut client).await, [Open]);
+    assert_eq!(crate::retention::summary(&mut client, "g").await.open_dead_letters, 1);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::{finish, read_step, with_scan};
 use crate::broker::dead_letters::{DeadLetterScan, MAX_SCANNED_LETTERS};
-use crate::broker::{Broker, Target};
+use crate::broker::{Broker, QueueReader, Target};
 use crate::error::BrokerError;
 use crate::peers::connection::Connection;
 use crate::service::{CompletionResult, Operation, PendingResult, Service};
@@ -85,7 +85,9 @@ fn dismiss_topic_of(broker: &Broker, group: &str, topic: &str) -> Result<(), Bro
     let mut scan = DeadLetterScan::new(broker, DeadLetterSelection { group: group.to_owned(), filter, cursor: None })?;
     let mut dismissed = 0;
     while !scan.rest.is_done() {
-        let batch = scan.next_read(broker, MAX_SCANNED_LETTERS)?.run_in_place(&broker.log)?;
+        let batch = scan
+            .next_read(broker, MAX_SCANNED_LETTERS)?
+            .run_in_place(&broker.log, QueueReader::with_deleted_copies())?;
         let (queue, ranges) = places(&scan.take(batch, MAX_SCANNED_LETTERS));
         dismissed += broker.dead_letter_writer().dismiss(group, queue, &ranges)?;
     }

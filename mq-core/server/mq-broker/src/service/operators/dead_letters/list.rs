@@ -7,6 +7,7 @@ use mq_protocol::dead_letter::{
     DeadLetterErrorGroup, DeadLetterErrorSummary, DeadLetterId, DeadLetterListRequest, DeadLetterPage, DeadLetterRow,
     DeadLetterSelection, DeadLetterState, MAX_LISTED_DEAD_LETTERS, error_pattern,
 };
+use mq_protocol::ids::UnixMillis;
 use mq_protocol::message_id::offset_id;
 use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
@@ -46,8 +47,12 @@ impl Service {
     ) -> PendingResult<'_, DeadLetterErrorSummary> {
         let topic = dead_letter_topic(&selection.group);
         self.begin(from, Operation::ReadDeadLetters, [Target::Topic(&topic)]).run(|broker| {
-            with_letters(broker, selection, MAX_SCANNED_LETTERS, |_, scan, letters| {
-                ready(DeadLetterErrorSummary { errors: by_error(&letters), start: scan.start, rest: scan.rest })
+            with_letters(broker, selection, MAX_SCANNED_LETTERS, |broker, scan, letters| {
+                let errors = match &scan.damage {
+                    Some(damage) if !scan.reads_messages() => vec![unreadable(damage, broker.clock.now())],
+                    _ => by_error(&letters),
+                };
+                ready(DeadLetterErrorSummary { errors, start: scan.start, rest: scan.rest })
             })
         })
     }
@@ -71,6 +76,12 @@ fn row(stored: &StoredMessage, state: DeadLetterState) -> DeadLetterRow {
         stored_at: stored.store_timestamp,
         body_bytes: message.body.len() as u64,
     }
+}
+
+/// A dead letter that cannot be read is counted, so that an operator can dismiss it.
+fn unreadable(damage: &str, now: UnixMillis) -> DeadLetterErrorGroup {
+    let (pattern, example) = (error_pattern(damage), damage.to_owned());
+    DeadLetterErrorGroup { pattern, example, count: 1, oldest: now, newest: now, topics: Vec::new() }
 }
 
 fn by_error(letters: &[StoredMessage]) -> Vec<DeadLetterErrorGroup> {

@@ -15,6 +15,7 @@ pub(super) use self::dismiss::{dismiss_group, dismiss_topic};
 use crate::background::dead_letters::import;
 use crate::broker::Broker;
 use crate::broker::dead_letters::DeadLetterScan;
+use crate::error::ErrorKind;
 use crate::service::{Completion, CompletionResult};
 use crate::tables::audit::AuditEntry;
 
@@ -50,9 +51,16 @@ fn read_step<T: Send + 'static>(
     let read = scan.next_read(broker, limit)?;
     let broker = broker.clone();
     Ok(Completion::from_future(async move {
-        let batch = read.run(&broker).await?;
+        let first = read.ranges.first().map(|range| range.start);
+        let batch = read.run(&broker).await;
         Ok(Completion::blocking(&broker, move |broker| {
-            let letters = scan.take(batch, limit);
+            let letters = match (batch, first) {
+                (Err(error), Some(first)) if error.kind() == ErrorKind::Internal => {
+                    scan.step_over(first, &error);
+                    Vec::new()
+                }
+                (batch, _) => scan.take(batch?, limit),
+            };
             next(broker, scan, letters)
         }))
     }))

@@ -1,8 +1,8 @@
 //! Gives one group dead letters again, or any other stored message. The copies go to a retry topic of that group, so
 //! that no other group gets them.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,6 +30,7 @@ use crate::tables::audit::AuditEntry;
 
 /// Apache's broker can keep a checksum of the whole record in this property.
 const RECORD_CHECKSUM: &str = "__CRC32#";
+const ALREADY_CLOSED: &str = "the dead letter was resent or dismissed already; `mq admin message resend --id ID --dismissed` sends a dismissed one";
 
 impl Service {
     /// Resends the next dead letters of a selection. Their copies and their new state are one append.
@@ -102,8 +103,10 @@ fn resend(
     body: Option<&Bytes>,
 ) -> Result<DeadLetterChange, BrokerError> {
     let group = scan.group.as_str();
-    let mut change = DeadLetterChange::default();
+    let failure = if scan.reads_messages() { None } else { scan.damage.clone() };
+    let mut change = DeadLetterChange { failed: failure.is_some().into(), failure, ..DeadLetterChange::default() };
     let mut copied = broker.dead_letters.resends.take(group, &scan.start);
+    let mut copied_now = HashSet::new();
     let Some(queue) = letters.first().map(|stored| stored.message.queue_id) else {
         broker.dead_letters.resends.keep(group, &scan.rest, copied);
         return Ok(change);
@@ -131,7 +134,7 @@ fn resend(
             broker.audit(&from.audit_name(), &entry).map_err(|error| BrokerError::not_audited(&error))?;
             copy = with_body(copy, body.clone());
         }
-        let copy = copied.insert(identity).then_some(copy);
+        let copy = (!copied.contains(&identity) && copied_now.insert(identity)).then_some(copy);
         if let Some(copy) = &copy {
             change.copies += 1;
             bytes += copy.body.len();
@@ -139,10 +142,15 @@ fn resend(
         change.changed += 1;
         resent.push(ResentLetter { offset, at, copy });
     }
-    if change.copies > 0 {
-        charge_send(broker, from, change.copies as usize, bytes)?;
+    if change.copies > 0
+        && let Err(error) = charge_send(broker, from, change.copies as usize, bytes)
+    {
+        // The caller repeats this step once its quota allows it.
+        broker.dead_letters.resends.keep(group, &scan.start, copied);
+        return Err(error);
     }
     writer.resend(group, queue, resent)?;
+    copied.extend(copied_now);
     broker.dead_letters.resends.keep(group, &scan.rest, copied);
     Ok(change)
 }
@@ -159,17 +167,15 @@ fn with_body(copy: Message, body: Bytes) -> Message {
     Message { sys_flag, properties: properties.encode(), body, ..copy }
 }
 
-/// Resends a dead letter that an operator has named by its log offset, whatever its state is.
+/// Resends a dead letter that an operator has named by its log offset, if it is open.
 fn resend_one(broker: &Arc<Broker>, from: Connection, group: String, stored: &StoredMessage) -> CompletionResult<()> {
     let id = DeadLetterId { queue: stored.message.queue_id, offset: stored.queue_offset };
-    let filter =
-        DeadLetterFilter { states: DeadLetterState::ALL.into(), ids: Some(vec![id]), ..DeadLetterFilter::default() };
+    let filter = DeadLetterFilter { ids: Some(vec![id]), ..DeadLetterFilter::default() };
     let span = DeadLetterSpan { queue: id.queue, from: id.offset, until: id.offset.plus(1) };
     let selection = DeadLetterSelection { group, filter, cursor: Some(DeadLetterCursor { spans: vec![span] }) };
-    let at = stored.log_offset;
     start_resend(broker, from, selection, None)?.and_then(move |change| match change.failure {
         Some(failure) => Err(BrokerError::new(ErrorKind::FailedPrecondition, failure)),
-        None if change.changed == 0 => Err(BrokerError::no_message_at(at)),
+        None if change.changed == 0 => Err(BrokerError::new(ErrorKind::FailedPrecondition, ALREADY_CLOSED)),
         None => Ok(()),
     })
 }
