@@ -8,14 +8,15 @@ use crate::topic;
 
 /// The attribute of a group. With `false`, its unread messages and dead letters expire like all others.
 pub const KEEP_UNFINISHED: &str = "keep.unfinished";
-/// Spring Cloud Stream's binder names a consumer without a group after its topic, behind this prefix.
-const ANONYMOUS_PREFIX: &str = "anonymous_";
+/// The prefixes of groups that live as long as one process: Spring Cloud Stream's anonymous ones, and those of `mq bench`.
+const TRANSIENT_PREFIXES: [&str; 2] = ["anonymous_", "mq-bench-"];
 
 /// Returns true if the broker deletes no message that this group has not finished.
 #[must_use]
 pub fn keeps_unfinished(group: &SubscriptionGroupConfig) -> bool {
     let chosen = group.attributes.get(KEEP_UNFINISHED).and_then(|value| value.parse().ok());
-    !topic::is_system_group(&group.group_name) && chosen.unwrap_or(!group.group_name.starts_with(ANONYMOUS_PREFIX))
+    let is_transient = TRANSIENT_PREFIXES.iter().any(|prefix| group.group_name.starts_with(prefix));
+    !topic::is_system_group(&group.group_name) && chosen.unwrap_or(!is_transient)
 }
 
 /// Checks the value of a group's attribute. The error says what is expected. `None`: the key is not one of this module.

@@ -78,7 +78,8 @@ pub struct ArchivedRun {
 pub struct PartContents {
     /// The end of the part's log.
     pub end: LogOffset,
-    pub runs: Vec<ArchivedRun>,
+    /// `None`: the part is missing, or its directory is damaged.
+    pub runs: Option<Vec<ArchivedRun>>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -26,6 +26,8 @@ enum PartError {
     Carry(#[from] CarryError),
     #[error("the archive has not returned all messages of topic {topic}, queue {queue} from offset {first} on")]
     Incomplete { topic: Arc<str>, queue: QueueId, first: QueueOffset },
+    #[error("the part at offset {0} of the log is missing or damaged; restore it, or let the groups pass it")]
+    Unreadable(LogOffset),
 }
 
 /// Returns the end of the expired parts below `end` that no group needs any more. It may carry messages for that.
@@ -59,8 +61,11 @@ async fn free_parts(
     let mut at = *freed;
     while at < end && bytes <= room {
         let Some(part) = archive.part_contents(at..end).await? else { break };
+        if part.runs.is_none() && needs_archive(broker, &needed) {
+            return Err(PartError::Unreadable(at));
+        }
         at = part.end;
-        for run in part.runs.iter().flat_map(|run| needed_runs(broker, &needed, run)) {
+        for run in part.runs.iter().flatten().flat_map(|run| needed_runs(broker, &needed, run)) {
             bytes += run.bytes + PACK_OVERHEAD_BYTES;
             runs.push(run);
         }
@@ -88,6 +93,21 @@ fn needs_and_room(broker: &Broker) -> Result<(NeededMessages, u64), CarryError> 
     let (_, carried) = log.carried.size();
     let free = usage.free_bytes().saturating_sub(broker.settings.live().min_free_disk_bytes);
     Ok((broker.needed_messages()?, (usage.limit_bytes / DISK_FRACTION).saturating_sub(carried).min(free)))
+}
+
+/// Returns true if a needed message has expired, and has no copy outside the archive.
+fn needs_archive(broker: &Broker, needed: &NeededMessages) -> bool {
+    let log = &broker.log;
+    let expiry = log.topic_expiry.load();
+    needed.queues().any(|(topic, queue, all)| {
+        let end = expiry.get(&**topic).map_or(QueueOffset::ZERO, |expiry| expiry.past_retention(queue));
+        let mut uncarried = all.clone();
+        log.carried
+            .ranges(topic, queue, QueueOffset::ZERO..end)
+            .into_iter()
+            .for_each(|(offsets, _)| uncarried.remove(offsets));
+        uncarried.first().is_some_and(|first| first.start < end)
+    })
 }
 
 /// Returns the parts of a run that are needed and not carried yet.

@@ -91,18 +91,14 @@ pub(super) fn ack_shortage(broker: &Broker, needed: &NeededMessages, room: u64) 
         let unread = ranges.iter().filter(|range| !topic::is_dead_letter(&range.topic));
         unread.map(|range| range.offsets.end.0 - range.offsets.start.0).sum()
     };
-    let exceeds_room =
-        |backlogs: &[(_, u64)]| backlogs.iter().map(|(_, count)| count).sum::<u64>() > room / POP_RECORD_BYTES;
+    let reserve = |backlogs: &[(_, u64)]| backlogs.iter().map(|(_, count)| count * POP_RECORD_BYTES).sum::<u64>();
     let mut backlogs: Vec<_> = needed.of_groups.iter().map(|(group, ranges)| (group, unread(ranges))).collect();
-    if exceeds_room(&backlogs) {
+    if reserve(&backlogs) > room {
         backlogs.retain(|(group, _)| may_pop(broker, group));
     }
     let &(group, messages) = backlogs.iter().max_by_key(|(_, messages)| *messages)?;
-    exceeds_room(&backlogs).then(|| AckShortage {
-        group: group.clone(),
-        messages,
-        reserved_bytes: messages * POP_RECORD_BYTES,
-    })
+    let reserved_bytes = reserve(&backlogs);
+    (reserved_bytes > room).then(|| AckShortage { group: group.clone(), messages, reserved_bytes })
 }
 
 /// A stopped group does not say how it consumes. One that has pulled its retry topic, and shows no sign of pops, pulls.

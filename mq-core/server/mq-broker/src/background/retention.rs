@@ -68,6 +68,7 @@ pub(crate) struct LogCleanupResult {
 /// Deletes what is due, oldest first.
 pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult, ReadError> {
     let mut state = broker.log.retention.lock();
+    broker.log.carried.catch_up()?;
     unread::warn_of_expiring(broker, &mut state.unread_scan);
     let store = &broker.log.store;
     let rules = read_rules(broker);
@@ -195,11 +196,10 @@ fn renew_pins(
     let store = &broker.log.store;
     let now = broker.clock.now();
     let usage = store.disk_usage()?;
-    let is_replica_full = broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full());
     let mut end = match (&broker.log.archive, rules.local_reserved) {
         (Some(archive), Some(local)) => {
             let archived = pins::file_of(store, archive.removable_until());
-            if rules.needs_room(usage) || is_replica_full {
+            if rules.needs_room(usage) {
                 archived
             } else {
                 archived.min(store.closed_until(now.minus(local.min(rules.reserved)))?)
@@ -222,7 +222,7 @@ fn renew_pins(
     let spare = usage.free_bytes().saturating_sub(rules.min_free_bytes).saturating_sub(rules.segment_bytes);
     let mut room = spare.max(rules.segment_bytes / RESERVE_FRACTION);
     // A full replica cannot begin another file, so copies in one might never be committed.
-    if is_replica_full {
+    if rules.is_any_replica_full {
         room = room.min(rules.segment_bytes - store.end().0 % rules.segment_bytes);
     }
     let mut renew = || {
@@ -267,6 +267,7 @@ fn read_rules(broker: &Broker) -> RetentionRules {
         min_free_bytes: live.min_free_disk_bytes,
         segment_bytes: config.commit_log_segment_bytes,
         forcibly: live.clean_forcibly && is_needed,
+        is_any_replica_full: broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full()),
     }
 }
 

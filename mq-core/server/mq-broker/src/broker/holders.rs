@@ -46,6 +46,7 @@ impl Holder {
 pub(crate) struct AckShortage {
     pub(crate) group: Arc<str>,
     pub(crate) messages: u64,
+    /// For the backlogs of all groups.
     pub(crate) reserved_bytes: u64,
 }
 
@@ -81,8 +82,8 @@ impl Log {
         Err(BrokerError::new(
             ErrorKind::Unavailable,
             format!(
-                "the disk is full: consumer group {group} has {messages} unread messages, and needs about {reserved_bytes} \
-             bytes of the remaining space to acknowledge them: free disk space, {}",
+                "the disk is full: consumer groups need about {reserved_bytes} bytes of the remaining space to acknowledge \
+                 their backlogs. The largest is that of {group}, with {messages} unread messages: free disk space, {}",
                 holder.map_or_else(|| release_advice(group), Holder::advice)
             ),
         ))

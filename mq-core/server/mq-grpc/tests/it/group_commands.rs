@@ -55,9 +55,9 @@ const CASES: [(OperatorCommand, [&str; 4]); 7] = [
     (OperatorCommand::Nothing, ["bcd", "bcd", "bcd", "bcd"]),
     // A rewind drops no retry.
     (OperatorCommand::ResetToStart, ["abbcd", "abbccd", "abcd", "abcd"]),
-    // A pull group has one retry topic for all its topics, so a command about one of them leaves it alone.
+    // A pull group has one retry topic for all its topics, so a reset in one of them leaves it alone.
     (OperatorCommand::SkipAll, ["b", "", "", ""]),
-    (OperatorCommand::RecreateTopic, ["bxy", "xy", "xy", "xy"]),
+    (OperatorCommand::RecreateTopic, ["xy", "xy", "xy", "xy"]),
     // A lite group rejects it.
     (OperatorCommand::SkipOne, ["bd", "bc", "cd", "bcd"]),
     // These are the messages of the other group.

@@ -127,7 +127,7 @@ fn archived_transactions_are_explained_with_few_requests() {
 }
 
 #[test]
-fn archived_commit_is_not_called_a_rollback_when_its_topic_was_deleted() {
+fn archived_transaction_is_not_explained_when_its_topic_was_deleted() {
     let fixture = TierFixture::start();
     fixture.transact(&[("order-7", Verdict::Commit)]);
     fixture.archive_all();
@@ -135,8 +135,8 @@ fn archived_commit_is_not_called_a_rollback_when_its_topic_was_deleted() {
         assert!(fixture.run(words).0, "{words}");
     }
     let explanation = fixture.json("explain order-7");
-    assert_eq!(step(&explanation, "verdict"), None, "{explanation}");
-    assert!(explanation["missing"][0]["why"].as_str().unwrap().contains("or committed"), "{explanation}");
+    assert_eq!(explanation["timeline"], json!([]), "{explanation}");
+    assert_eq!(explanation["missing"][0]["stage"], "half", "{explanation}");
 }
 
 #[test]

@@ -70,8 +70,8 @@ impl ArchiveView {
     pub(crate) async fn part_contents(&self, log: Range<LogOffset>) -> Result<Option<PartContents>, TierError> {
         let Some(part) = self.part_index.part_from(log.start, log.end).await? else { return Ok(None) };
         let runs = match self.part_index.cache.directory(part).await {
-            Ok(directory) => sized_runs(&directory),
-            Err(error) if error.is_damage() => Vec::new(),
+            Ok(directory) => Some(sized_runs(&directory)),
+            Err(error) if error.is_damage() => None,
             Err(error) => return Err(error),
         };
         Ok(Some(PartContents { end: part.log.end, runs }))

@@ -25,13 +25,15 @@ pub(super) struct RetentionRules {
     pub(super) min_free_bytes: u64,
     pub(super) segment_bytes: u64,
     pub(super) forcibly: bool,
+    /// A replica deletes only what its master has deleted, so the master makes room for it.
+    pub(super) is_any_replica_full: bool,
 }
 
 impl RetentionRules {
     pub(super) fn needs_room(&self, usage: DiskUsage) -> bool {
         let fills =
             u128::from(usage.used_bytes) * 100 > u128::from(usage.limit_bytes) * u128::from(self.max_used_percent);
-        fills || self.is_full(usage)
+        fills || self.is_full(usage) || self.is_any_replica_full
     }
 
     /// Returns true if a broker without the tier deletes expired files now.
@@ -185,6 +187,7 @@ mod tests {
                 min_free_bytes: case.value("reserve").unwrap_or(10),
                 segment_bytes: 10,
                 forcibly: case.flag("force"),
+                is_any_replica_full: case.flag("full_replica"),
             };
             let mut pins = Vec::new();
             for (name, kind) in [

@@ -124,8 +124,26 @@ impl CarriedMessages {
             None => return Ok(Vec::new()),
             Some(other) => other.err().unwrap_or_else(|| "the record has another type".to_owned()),
         };
-        error!(%offset, problem, "a list of carried messages is unreadable, so they are missing; run `mq store verify`");
-        Ok(Vec::new())
+        error!(%offset, problem, "a list of carried messages is unreadable; run `mq store verify`");
+        self.rebuild_list(offset)
+    }
+
+    /// Reads the packs that lie between a list and the previous one.
+    fn rebuild_list(&self, list: QueueOffset) -> Result<Vec<PackSummary>, ReadError> {
+        let store = &self.store;
+        let first = store.queue_bounds(topic::CONTROL, PACKS).min;
+        let first_pack_after = |list: Option<u64>| {
+            let at = list.map(|list| store.log_offset(topic::CONTROL, PACK_LISTS, QueueOffset(list))).transpose()?;
+            let earlier = store.count_below(topic::CONTROL, PACKS, first, at.flatten().unwrap_or_default())?;
+            Ok::<u64, ReadError>(first.0 + earlier)
+        };
+        let mut packs = Vec::new();
+        for offset in first_pack_after(list.0.checked_sub(1))?..first_pack_after(Some(list.0))? {
+            if let Some(Ok((at, ControlRecord::Pack(body)))) = read_visible(store, PACKS, QueueOffset(offset))? {
+                packs.extend(pack::summarize(at, body));
+            }
+        }
+        Ok(packs)
     }
 
     fn forget_below(&self, log_start: LogOffset) {

@@ -121,6 +121,18 @@ pub(super) fn pack(ranges: &[QueueRecords], max_bytes: usize) -> Result<Vec<Pack
     Ok(packs)
 }
 
+/// Derives the summary of the pack at `at` from its body. `None`: it has no readable record.
+pub(super) fn summarize(at: LogOffset, body: Bytes) -> Option<PackSummary> {
+    let mut pack = None;
+    for record in split_records(body).ok()? {
+        let view = RecordView::read(&record.bytes).ok()?;
+        let pack = pack.get_or_insert_with(|| Pack::starting_at(view.topic, view.queue_id, view.queue_offset));
+        pack.push(&record.bytes, &view);
+        pack.summary.offsets.end = view.queue_offset.plus(1);
+    }
+    pack.map(|pack| PackSummary { at, ..pack.summary })
+}
+
 /// A record as it was in the log, with the fields by which readers select it.
 pub(crate) struct CarriedRecord {
     pub(crate) queue_offset: QueueOffset,
@@ -166,7 +178,8 @@ mod tests {
             for _ in 0..rng.usize(1..8) {
                 start += rng.u64(0..2);
                 let end = start + rng.u64(1..10);
-                let records = (start..end).filter_map(|at| (rng.u8(..8) > 0).then(|| record(at, rng.usize(..700))));
+                let records = Vec::from_iter((start..end).filter(|_| rng.u8(..8) > 0));
+                let records = records.into_iter().map(|at| record(at, rng.usize(..700)));
                 let offsets = QueueOffset(start)..QueueOffset(end);
                 ranges.push(QueueRecords { topic: "T".into(), queue: QueueId(0), offsets, records: records.collect() });
                 start = end;

@@ -1,9 +1,9 @@
 //! Tests that open dead letters outlive their files, and closed ones do not.
 
-use mq_protocol::dead_letter::{DeadLetterFilter, DeadLetterId, DeadLetterResendRequest, DeadLetterSelection};
-use mq_protocol::ids::{QueueId, QueueOffset};
+use mq_protocol::dead_letter::DeadLetterFilter;
 
 use super::*;
+use crate::dead_letters::{at, dismiss, resend};
 use crate::group::distinct_bodies;
 use crate::retention::summary;
 
@@ -33,16 +33,10 @@ async fn open_dead_letters_take_at_most_five_times_their_size_while_50_files_exp
 
 #[tokio::test]
 async fn only_open_dead_letters_outlive_their_files_and_can_be_resent() {
-    let select = |ids| {
-        let filter = DeadLetterFilter { ids, ..DeadLetterFilter::default() };
-        DeadLetterSelection { group: "g".to_owned(), filter, cursor: None }
-    };
     let (env, broker, mut client) = start().await;
     add_dead_letters(&mut client, 0..6).await;
     outlive_files(&mut client, &env.clock).await;
-    let closed = [1, 2, 5].map(|offset| DeadLetterId { queue: QueueId(0), offset: QueueOffset(offset) });
-    let dismissal = to_json(&select(Some(closed.to_vec())));
-    call_ok(&mut client, Command::request(request::DISMISS_DEAD_LETTERS).with_body(dismissal)).await;
+    assert_eq!(dismiss(&mut client, at([1, 2, 5])).await, 3);
     outlive_files(&mut client, &env.clock).await;
     broker.stop().await.unwrap();
 
@@ -50,9 +44,23 @@ async fn only_open_dead_letters_outlive_their_files_and_can_be_resent() {
     let open = ["0", "3", "4"];
     assert_eq!(distinct_bodies(&mut client, DEAD_LETTERS).await, open);
     assert_eq!(summary(&mut client, "g").await.open_dead_letters, 3);
-    let resend = to_json(&DeadLetterResendRequest { selection: select(None), body: None });
-    call_ok(&mut client, Command::request(request::RESEND_DEAD_LETTERS).with_body(resend)).await;
+    assert_eq!(resend(&mut client, DeadLetterFilter::default()).await, 3);
     outlive_files(&mut client, &env.clock).await;
     assert!(distinct_bodies(&mut client, DEAD_LETTERS).await.is_empty());
     assert_eq!(distinct_bodies(&mut client, "%RETRY%g").await, open);
+}
+
+#[tokio::test]
+async fn carried_messages_survive_damage_to_their_list() {
+    let (env, broker, mut client) = start().await;
+    add_dead_letters(&mut client, 0..6).await;
+    outlive_files(&mut client, &env.clock).await;
+    // A start rejects damage at the end of the log.
+    close_files(&mut client).await;
+    broker.stop().await.unwrap();
+    env.damage_log(b"\"origin\"");
+
+    let (_broker, mut client) = start_on(&env).await;
+    outlive_files(&mut client, &env.clock).await;
+    assert_eq!(distinct_bodies(&mut client, DEAD_LETTERS).await, numbers(0..6));
 }

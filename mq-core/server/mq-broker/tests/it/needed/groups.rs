@@ -34,6 +34,8 @@ async fn stopped_groups_get_every_message_in_order_after_30_days_of_restarts_and
             replicas.power_on(master);
         }
     }
+    client = replicas.connect(replicas.in_sync(3).await).await;
+    delete_files_below(&mut client, sent_until).await;
     client.close();
     let empty = (replicas.in_sync(3).await + 1) % 3;
     replicas.kill(empty).await;
