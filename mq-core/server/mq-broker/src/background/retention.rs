@@ -11,9 +11,9 @@ use std::time::Duration;
 use decision::{KeepReason, RemovalReason, RetentionAction, RetentionInput, RetentionRules, assert_removable, decide};
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::topic;
-use mq_store::{OldestSegment, ReadError};
+use mq_store::{OldestSegment, ReadError, Store};
 use mq_tier::Archive;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use txn_coordinator::{Coordinator, HalfSummary};
@@ -36,6 +36,11 @@ pub(crate) const MAX_REMOVED_FILES: usize = 10;
 const MIN_PARKED_AGE: Duration = Duration::from_secs(3600);
 /// Even on a full disk, copies of pinned records may take 1/16 of a log file, which fits into the disk reserve.
 const RESERVE_FRACTION: u64 = 16;
+/// A round reads about 20 µs for each range of needed messages. So this pause keeps idle rounds at 0.5% of a core.
+const PAUSE_PER_RANGE: Duration = Duration::from_millis(4);
+const MAX_PAUSE: Duration = Duration::from_secs(300);
+/// A pause ends early once the log has taken 1/32 of the free space.
+const PAUSE_SPACE_FRACTION: u64 = 32;
 const NOT_ARCHIVED: &str = "it is not archived yet; `mq tier status` shows why";
 const CLOCK_JUMPED: &str = "an expired file is kept for now, because the clock has jumped ahead or the broker was down \
     for long; if the clock is right, `mq admin broker clean log` deletes it";
@@ -43,17 +48,41 @@ const CLOCK_JUMPED: &str = "an expired file is kept for now, because the clock h
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
     let mut round = interval(broker.settings.config.clean_interval.max(Duration::from_millis(10)));
     round.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut pause: Option<RoundPause> = None;
     loop {
         tokio::select! {
             _ = round.tick() => {}
             () = stop.cancelled() => return,
         }
+        if pause.is_some_and(|pause| Instant::now() < pause.until && broker.log.store.end() < pause.log_end) {
+            continue;
+        }
         let broker = broker.clone();
         let cleaned =
             mq_process::spawn_blocking(move || (!broker.defers_expiry()).then(|| clean(&broker, false))).await;
-        if let Ok(Some(Err(error))) = cleaned {
-            error!(%error, "old messages could not be deleted; this will be retried");
+        match cleaned {
+            Ok(Some(Ok(result))) => pause = result.pause,
+            Ok(Some(Err(error))) => error!(%error, "old messages could not be deleted; this will be retried"),
+            Ok(None) | Err(_) => {}
         }
+    }
+}
+
+/// Leaves out the rounds after one that has found many needed messages and nothing to delete.
+#[derive(Clone, Copy, Debug)]
+struct RoundPause {
+    until: Instant,
+    log_end: LogOffset,
+}
+
+impl RoundPause {
+    /// `None`: the disk needs room.
+    fn after(store: &Store, rules: &RetentionRules, needed: &NeededMessages) -> Option<Self> {
+        let usage = store.disk_usage().ok().filter(|usage| !rules.needs_room(*usage))?;
+        let ranges: usize = needed.of_groups.iter().map(|(_, ranges)| ranges.len()).sum();
+        let duration = PAUSE_PER_RANGE.saturating_mul(ranges.try_into().unwrap_or(u32::MAX)).min(MAX_PAUSE);
+        let log_end = store.end().plus(usage.free_bytes() / PAUSE_SPACE_FRACTION);
+        Some(Self { until: Instant::now() + duration, log_end })
     }
 }
 
@@ -63,6 +92,7 @@ pub(crate) struct LogCleanupResult {
     pub(crate) files: usize,
     /// Why the oldest file that is left stays although it is due.
     pub(crate) blocked_because: Option<&'static str>,
+    pause: Option<RoundPause>,
 }
 
 /// Deletes what is due, oldest first.
@@ -113,7 +143,8 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     }
     report_holders(broker, &rules, &needed, expired_until)?;
     let blocked_because = kept?.and_then(|(segment, reason)| report_kept(&mut state, segment.base, reason));
-    Ok(LogCleanupResult { files, blocked_because })
+    let pause = if files == 0 { RoundPause::after(store, &rules, &needed) } else { None };
+    Ok(LogCleanupResult { files, blocked_because, pause })
 }
 
 /// A node that does not lead deletes only what its master has deleted, so it needs no message of its own accord.

@@ -30,7 +30,7 @@ impl Service {
     /// the archived files that are due.
     pub fn clean_log(&self, from: &Connection) -> PendingResult<'_, ManualLogCleanupReport> {
         self.run_blocking(from, Operation::CleanStore, |broker| {
-            let retention::LogCleanupResult { files, blocked_because } = retention::clean(broker, true)?;
+            let retention::LogCleanupResult { files, blocked_because, .. } = retention::clean(broker, true)?;
             ready(ManualLogCleanupReport { removed_files: files, blocked_because })
         })
     }
