@@ -11,7 +11,7 @@ use std::time::Duration;
 use decision::{KeepReason, RemovalReason, RetentionAction, RetentionInput, RetentionRules, assert_removable, decide};
 use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::topic;
-use mq_store::{OldestSegment, ReadError, Store};
+use mq_store::{OldestSegment, ReadError};
 use mq_tier::Archive;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -21,10 +21,10 @@ use txn_coordinator::{Coordinator, HalfSummary};
 use super::carry::commit_log;
 use super::pins::PinKind;
 use super::{holders, pins, unread};
-use crate::broker::Broker;
 use crate::broker::holders::HolderReport;
 use crate::broker::needed::NeededMessages;
 use crate::broker::retention_state::RetentionState;
+use crate::broker::{Broker, Log};
 use crate::error::BrokerError;
 
 /// Limit of parked half messages that are logged when their file is deleted.
@@ -76,12 +76,15 @@ struct RoundPause {
 }
 
 impl RoundPause {
-    /// `None`: the disk needs room.
-    fn after(store: &Store, rules: &RetentionRules, needed: &NeededMessages) -> Option<Self> {
-        let usage = store.disk_usage().ok().filter(|usage| !rules.needs_room(*usage))?;
+    /// `None`: sends may be waiting for room.
+    fn after(log: &Log, rules: &RetentionRules, needed: &NeededMessages) -> Option<Self> {
+        let usage = log.store.disk_usage().ok()?;
+        if rules.is_full(usage) || rules.is_any_replica_full || log.holders.load().shortage.is_some() {
+            return None;
+        }
         let ranges: usize = needed.of_groups.iter().map(|(_, ranges)| ranges.len()).sum();
         let duration = PAUSE_PER_RANGE.saturating_mul(ranges.try_into().unwrap_or(u32::MAX)).min(MAX_PAUSE);
-        let log_end = store.end().plus(usage.free_bytes() / PAUSE_SPACE_FRACTION);
+        let log_end = log.store.end().plus(usage.free_bytes() / PAUSE_SPACE_FRACTION);
         Some(Self { until: Instant::now() + duration, log_end })
     }
 }
@@ -143,7 +146,7 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
     }
     report_holders(broker, &rules, &needed, expired_until)?;
     let blocked_because = kept?.and_then(|(segment, reason)| report_kept(&mut state, segment.base, reason));
-    let pause = if files == 0 { RoundPause::after(store, &rules, &needed) } else { None };
+    let pause = if files == 0 { RoundPause::after(&broker.log, &rules, &needed) } else { None };
     Ok(LogCleanupResult { files, blocked_because, pause })
 }
 

@@ -45,7 +45,7 @@ impl RetentionRules {
         segment.opened_at.plus(self.reserved).plus(MAX_DELAY) <= now
     }
 
-    fn is_full(&self, usage: DiskUsage) -> bool {
+    pub(super) fn is_full(&self, usage: DiskUsage) -> bool {
         !usage.has_room(self.segment_bytes, self.min_free_bytes)
     }
 }
