@@ -50,25 +50,27 @@ impl Admin {
     pub async fn resend(&self, group: &str, key: &str) -> Result<u64, ClientError> {
         let filter = DeadLetterFilter { key: Some(key.to_owned()), ..DeadLetterFilter::default() };
         let scan = self.dead_letters(group, filter).await?;
-        resend_all(scan, format!("group {group} has no open dead letter with the key {key}")).await
+        match resend_all(scan).await? {
+            0 => Err(ClientError::Invalid(format!("group {group} has no open dead letter with the key {key}"))),
+            resent => Ok(resent),
+        }
     }
 
     /// Resends the dead letter with this offset id. Fails unless it is open.
     pub async fn resend_one(&self, group: &str, offset_id: &str) -> Result<(), ClientError> {
         let mut scan = self.dead_letters(group, DeadLetterFilter::default()).await?;
         scan.restrict_to(&[offset_id.to_owned()]).await?;
-        resend_all(scan, format!("dead letter {offset_id} was resent or dismissed already")).await.map(drop)
+        match resend_all(scan).await? {
+            0 => Err(ClientError::Invalid(format!("dead letter {offset_id} was resent or dismissed already"))),
+            _ => Ok(()),
+        }
     }
 
     /// Resends the open dead letters that this message has become in a group, and returns their number.
     pub async fn resend_letters_of(&self, group: &str, message: &ReceivedMessage) -> Result<u64, ClientError> {
         let (key, topic) = (Some(message.message_id.to_string()), Some(message.topic.to_string()));
-        let mut scan = self.dead_letters(group, DeadLetterFilter { key, topic, ..DeadLetterFilter::default() }).await?;
-        let mut outcome = DeadLetterOutcome::default();
-        while !scan.is_done() {
-            scan.change_next(DeadLetterAction::Resend, &mut outcome).await?;
-        }
-        outcome.failure.map_or(Ok(outcome.changed), |failure| Err(ClientError::Invalid(failure)))
+        resend_all(self.dead_letters(group, DeadLetterFilter { key, topic, ..DeadLetterFilter::default() }).await?)
+            .await
     }
 
     /// Delivers a stored message again, to this group alone. An inbox that has the message skips it.
@@ -129,17 +131,13 @@ impl Admin {
     }
 }
 
-/// Fails with the text `none` if the scan selects nothing.
-async fn resend_all(mut scan: DeadLetterScan<'_>, none: String) -> Result<u64, ClientError> {
+/// Returns the number of resent dead letters.
+async fn resend_all(mut scan: DeadLetterScan<'_>) -> Result<u64, ClientError> {
     let mut outcome = DeadLetterOutcome::default();
     while !scan.is_done() {
         scan.change_next(DeadLetterAction::Resend, &mut outcome).await?;
     }
-    match outcome.failure {
-        Some(failure) => Err(ClientError::Invalid(failure)),
-        None if outcome.changed == 0 => Err(ClientError::Invalid(none)),
-        None => Ok(outcome.changed),
-    }
+    outcome.failure.map_or(Ok(outcome.changed), |failure| Err(ClientError::Invalid(failure)))
 }
 
 fn id_of(dead_letter: &ReceivedMessage) -> DeadLetterId {
