@@ -34,6 +34,7 @@ pub mod record;
 pub mod record_view;
 pub mod rejections;
 pub mod retention;
+pub mod subscription_id;
 pub mod sys_flag;
 pub mod throttle;
 pub mod topic;

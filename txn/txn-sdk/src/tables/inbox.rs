@@ -3,9 +3,9 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use mq_protocol::ids::UnixMillis;
+use mq_protocol::{ids::UnixMillis, subscription_id};
 
-use super::{GroupId, name_hash};
+use super::GroupId;
 use crate::clock;
 use crate::database::{DatabaseError, Query, SqlExecutor, SqlRow, Statement};
 
@@ -15,11 +15,11 @@ pub(crate) struct SubscriptionId(pub(crate) i64);
 
 impl SubscriptionId {
     pub(crate) fn of(group: &str, topic: &str) -> Self {
-        Self(GroupId::of(group).0 << 32 | name_hash(topic.as_bytes()))
+        Self(subscription_id::of(group, topic))
     }
 
     pub(crate) fn group(self) -> GroupId {
-        GroupId(self.0 >> 32)
+        GroupId(subscription_id::split(self.0).0)
     }
 }
 

@@ -11,7 +11,7 @@ pub(crate) mod order;
 pub(crate) mod outbox;
 pub(crate) mod writes;
 
-use sha2::{Digest, Sha256};
+use mq_protocol::subscription_id;
 
 /// A hash of a group's name, with 31 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -19,11 +19,6 @@ pub(crate) struct GroupId(i64);
 
 impl GroupId {
     pub(crate) fn of(group: impl AsRef<[u8]>) -> Self {
-        Self(name_hash(group.as_ref()) & 0x7fff_ffff)
+        Self(subscription_id::group_id(group))
     }
-}
-
-fn name_hash(name: &[u8]) -> i64 {
-    let digest = Sha256::digest(name);
-    u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]).into()
 }

@@ -9,9 +9,9 @@ use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::retention::{NeededTimesCursor, NeededTimesPage, NeededTimesRequest};
+use mq_protocol::subscription_id::{self, group_id, name_hash};
 use mq_protocol::topic;
 use rangemap::RangeSet;
-use sha2::{Digest, Sha256};
 
 use crate::broker::Broker;
 use crate::broker::dead_letters::{MAX_SCANNED_LETTERS, RangeRead, consumed_topic};
@@ -81,7 +81,7 @@ fn read_page(broker: &Arc<Broker>, request: NeededTimesRequest) -> CompletionRes
 fn unfinished_queues(broker: &Broker, id: i64) -> Result<BTreeMap<(u32, QueueId), UnfinishedQueue>, BrokerError> {
     let mut queues = BTreeMap::new();
     for group in broker.metadata.groups.names() {
-        if group_id(&group) != id >> 32 {
+        if group_id(&*group) != subscription_id::split(id).0 {
             continue;
         }
         let mut ranges = broker.unfinished(&group);
@@ -93,7 +93,7 @@ fn unfinished_queues(broker: &Broker, id: i64) -> Result<BTreeMap<(u32, QueueId)
         }
         for UnfinishedRange { topic, queue, offsets } in ranges {
             if !offsets.is_empty() && (topic::is_retry_or_dead_letter(&topic) || is_topic_of(id, &topic)) {
-                let entry = queues.entry((name_hash(&topic), queue));
+                let entry = queues.entry((name_hash(topic.as_bytes()), queue));
                 let empty = UnfinishedQueue { group: group.clone(), topic, offsets: RangeSet::new() };
                 entry.or_insert(empty).offsets.insert(offsets);
             }
@@ -119,27 +119,6 @@ fn inbox_born_time(message: &Message) -> Option<UnixMillis> {
     (born > 0).then(|| UnixMillis(born.saturating_add(delay_ms.unwrap_or(0).max(0))))
 }
 
-fn group_id(group: &str) -> i64 {
-    i64::from(name_hash(group) & 0x7fff_ffff)
-}
-
-fn is_topic_of(subscription_id: i64, topic: &str) -> bool {
-    i64::from(name_hash(topic)) == subscription_id & 0xffff_ffff
-}
-
-fn name_hash(text: &str) -> u32 {
-    let digest = Sha256::digest(text.as_bytes());
-    u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_hashes_are_those_of_the_sql_contract() {
-        let subscription_id = 4_992_809_862_300_260_070_i64;
-        assert_eq!(group_id("points"), subscription_id >> 32);
-        assert!(is_topic_of(subscription_id, "PAID"));
-    }
+fn is_topic_of(id: i64, topic: &str) -> bool {
+    name_hash(topic) == subscription_id::split(id).1
 }
