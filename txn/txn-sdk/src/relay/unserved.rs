@@ -42,7 +42,10 @@ pub(super) async fn search_repeatedly(table: Arc<DatabaseTable>) {
 fn usable_database(table: &DatabaseTable, index: usize) -> Option<(String, SdkPool)> {
     let entries = table.read();
     let entry = &entries[index];
-    let reporter = entry.reporter().filter(|_| entry.error().is_none())?;
+    if entry.error().is_some() {
+        return None;
+    }
+    let reporter = entry.reporter()?;
     Some((entry.name.clone(), reporter.pool.with_lock_timeout(LOCK_TIMEOUT)))
 }
 

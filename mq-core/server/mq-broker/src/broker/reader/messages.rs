@@ -100,7 +100,9 @@ impl Log {
     ) -> Result<LogRead<KeyQueryResult>, ReadError> {
         let mut found = self.store.query(topic, key, kind, window, max)?;
         // Packs are indexed there, and contain the messages of any topic.
-        found.records.retain(|_| topic != topic::CONTROL);
+        if topic == topic::CONTROL {
+            found.records.clear();
+        }
         let decode = |record: &Bytes| StoredMessage::decode(record).ok();
         let oldest = found.records.first().and_then(decode).map(|stored| stored.log_offset);
         let below = self.store.min_local().min(oldest.unwrap_or(LogOffset(u64::MAX)));

@@ -271,7 +271,10 @@ impl ShardModel {
 
     /// Fails if a reader has not `found` one of these offsets, although its message has to be readable.
     fn check_found(&self, name: QueueName, offsets: Range<u64>, found: impl Fn(u64) -> bool) -> Result<(), String> {
-        let Some(queue) = self.queues.get(&name).filter(|_| !offsets.is_empty()) else { return Ok(()) };
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let Some(queue) = self.queues.get(&name) else { return Ok(()) };
         for (offset, message) in queue.messages.range(offsets).filter(|(offset, _)| !found(**offset)) {
             if self.is_needed(name, *offset) {
                 return Err(format!("{name:?} lacks {message:?} at {offset}, although it is needed"));
