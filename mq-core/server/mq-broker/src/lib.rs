@@ -15,6 +15,7 @@ mod handle;
 pub mod limits;
 mod node;
 mod notifier;
+mod offset_range;
 mod peers;
 mod remoting;
 mod service;

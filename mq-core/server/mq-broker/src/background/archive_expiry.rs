@@ -1,19 +1,18 @@
 //! Decides how far the archive's expired parts may be deleted. A part with needed messages stays, and so do all later
 //! ones, until it pays to carry those messages into the local log.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_store::ReadError;
 use mq_tier::{Archive, ArchivedRun, TierError};
-use rangemap::RangeSet;
 use tracing::warn;
 
 use super::carry::{self, CarryError, MIN_FREED_PER_COPIED_BYTE, PACK_OVERHEAD_BYTES};
 use crate::broker::Broker;
 use crate::broker::needed::NeededMessages;
 use crate::control::QueueRecords;
+use crate::offset_range::length;
 
 /// Carried messages stay on the disk, where they keep up to five times their size. So they may take only a 32nd of it.
 const DISK_FRACTION: u64 = 32;
@@ -101,26 +100,16 @@ fn needs_archive(broker: &Broker, needed: &NeededMessages) -> bool {
     let expiry = log.topic_expiry.load();
     needed.queues().any(|(topic, queue, all)| {
         let end = expiry.get(&**topic).map_or(QueueOffset::ZERO, |expiry| expiry.past_retention(queue));
-        let mut uncarried = all.clone();
-        log.carried
-            .ranges(topic, queue, QueueOffset::ZERO..end)
-            .into_iter()
-            .for_each(|(offsets, _)| uncarried.remove(offsets));
-        uncarried.first().is_some_and(|first| first.start < end)
+        !log.carried.uncarried(topic, queue, all, QueueOffset::ZERO..end).is_empty()
     })
 }
 
 /// Returns the parts of a run that are needed and not carried yet.
 fn needed_runs(broker: &Broker, needed: &NeededMessages, run: &ArchivedRun) -> Vec<ArchivedRun> {
     let Some(all) = needed.in_queue(&run.topic, run.queue) else { return Vec::new() };
-    let in_run = all.overlapping(&run.offsets).filter_map(|offsets| carry::intersection(offsets, &run.offsets));
-    let mut uncarried: RangeSet<_> = in_run.collect();
-    for (offsets, _) in broker.log.carried.ranges(&run.topic, run.queue, run.offsets.clone()) {
-        uncarried.remove(offsets);
-    }
-    let count = |offsets: &Range<QueueOffset>| offsets.end.0 - offsets.start.0;
+    let uncarried = broker.log.carried.uncarried(&run.topic, run.queue, all, run.offsets.clone());
     let share =
-        |offsets| ArchivedRun { bytes: run.bytes * count(&offsets) / count(&run.offsets), offsets, ..run.clone() };
+        |offsets| ArchivedRun { bytes: run.bytes * length(&offsets) / length(&run.offsets), offsets, ..run.clone() };
     uncarried.into_iter().map(share).collect()
 }
 
@@ -134,7 +123,7 @@ async fn carry_runs(broker: &Arc<Broker>, archive: &Archive, runs: Vec<ArchivedR
         let in_run = read.into_iter().filter(|record| offsets.contains(&record.queue_offset));
         // The copies do not keep their blocks in memory.
         let records: Vec<_> = in_run.map(|record| record.bytes.to_vec().into()).collect();
-        if records.len() as u64 != offsets.end.0 - offsets.start.0 {
+        if records.len() as u64 != length(&offsets) {
             return Err(PartError::Incomplete { topic, queue, first: offsets.start });
         }
         batch.push(QueueRecords { topic: (*topic).into(), queue, offsets, records });

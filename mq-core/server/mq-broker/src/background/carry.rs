@@ -7,11 +7,11 @@ use std::time::Duration;
 use mq_protocol::ByteString;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_store::{PullLimits, PullStatus, ReadError, Store};
-use rangemap::RangeSet;
 
 use crate::broker::Broker;
 use crate::broker::needed::NeededMessages;
 use crate::control::{PackingError, QueueRecords, split_records};
+use crate::offset_range;
 
 /// Records are appended again only if that frees this many times their size. So they cannot keep the log growing.
 pub(super) const MIN_FREED_PER_COPIED_BYTE: u64 = 4;
@@ -63,27 +63,18 @@ fn ranges_below(broker: &Broker, needed: &NeededMessages, end: LogOffset) -> Res
         let mut add = |offsets, at, packed_bytes| {
             found.push(NeededRange { topic: topic.clone(), queue, offsets, at, packed_bytes })
         };
-        for offsets in all.iter() {
-            let mut uncarried = RangeSet::from_iter(intersection(offsets, &local));
-            for (offsets, pack) in log.carried.ranges(topic, queue, offsets.clone()) {
-                uncarried.remove(offsets.clone());
-                if pack.at < end {
-                    let bytes = pack.bytes_of(offsets.end.0 - offsets.start.0);
-                    add(offsets, pack.at, Some(bytes));
-                }
-            }
-            for offsets in uncarried {
-                let at = log.store.log_offset(topic, queue, offsets.start)?.unwrap_or_default();
-                add(offsets, at.max(log.store.min_local()), None);
-            }
+        let packed = all.iter().flat_map(|offsets| log.carried.ranges(topic, queue, offsets.clone()));
+        for (offsets, pack) in packed.filter(|(_, pack)| pack.at < end) {
+            let bytes = pack.bytes_of(offset_range::length(&offsets));
+            add(offsets, pack.at, Some(bytes));
+        }
+        for offsets in log.carried.uncarried(topic, queue, all, local) {
+            let at = log.store.log_offset(topic, queue, offsets.start)?.unwrap_or_default();
+            add(offsets, at.max(log.store.min_local()), None);
         }
         found[first_found..].sort_by_key(|range| range.offsets.start);
     }
     Ok(found)
-}
-
-pub(super) fn intersection(one: &Range<QueueOffset>, other: &Range<QueueOffset>) -> Option<Range<QueueOffset>> {
-    Some(one.start.max(other.start)..one.end.min(other.end)).filter(|common| !common.is_empty())
 }
 
 /// Returns a queue's offsets from `from` on that are in the store's files below `end`.
@@ -131,7 +122,7 @@ pub(super) fn bytes_below(
 }
 
 fn local_bytes(store: &Store, range: &NeededRange, samples: u64) -> Result<u64, ReadError> {
-    let count = range.offsets.end.0 - range.offsets.start.0;
+    let count = offset_range::length(&range.offsets);
     let samples = samples.min(count);
     let mut sampled = 0;
     for sample in 0..samples {

@@ -91,7 +91,7 @@ fn roll_if_due(broker: &Broker, file: LastFile) -> Result<LastFile, AppendError>
         usage: store.disk_usage()?,
         segment_bytes: store.segment_bytes(),
         min_free_bytes: broker.settings.live().min_free_disk_bytes,
-        is_any_replica_full: broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full()),
+        is_any_replica_full: broker.replication.role.is_any_replica_full(),
     };
     match decide(&input) {
         RollAction::WaitForRoom if !file.has_warned => {

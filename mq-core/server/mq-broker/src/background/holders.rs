@@ -12,7 +12,7 @@ use mq_store::ReadError;
 use crate::broker::Broker;
 use crate::broker::holders::{AckShortage, Holder};
 use crate::broker::needed::{NeededMessages, UnfinishedRange};
-use crate::control::ALL_OFFSETS;
+use crate::offset_range::{self, ALL_OFFSETS};
 
 /// What the log takes to pop and acknowledge a message alone: two records, with their entries in queues and the index.
 const POP_RECORD_BYTES: u64 = 1024;
@@ -89,7 +89,7 @@ fn typical_bytes(broker: &Broker, topic: &str, queue: QueueId, offset: QueueOffs
 pub(super) fn ack_shortage(broker: &Broker, needed: &NeededMessages, room: u64) -> Option<AckShortage> {
     let unread = |ranges: &[UnfinishedRange]| -> u64 {
         let unread = ranges.iter().filter(|range| !topic::is_dead_letter(&range.topic));
-        unread.map(|range| range.offsets.end.0 - range.offsets.start.0).sum()
+        unread.map(|range| offset_range::length(&range.offsets)).sum()
     };
     let reserve = |backlogs: &[(_, u64)]| backlogs.iter().map(|(_, count)| count * POP_RECORD_BYTES).sum::<u64>();
     let mut backlogs: Vec<_> = needed.of_groups.iter().map(|(group, ranges)| (group, unread(ranges))).collect();

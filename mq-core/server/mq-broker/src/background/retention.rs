@@ -119,7 +119,11 @@ pub(crate) fn clean(broker: &Broker, is_manual: bool) -> Result<LogCleanupResult
         let Some(segment) = store.oldest_segment()?.filter(|oldest| oldest.end <= needed.until) else { break Ok(None) };
         // With the tier on, the archive's task carries messages, too.
         let may_have_copies = leads && (segment.base < state.renewed_below || rules.local_reserved.is_some());
-        let input = read_input(broker, &needed, segment, trusted_now, is_manual, may_have_copies)?;
+        let mut input = read_input(broker, segment, trusted_now, is_manual, may_have_copies)?;
+        // Pins only ever keep a file, and finding them reads an entry for each range of needed messages.
+        if decide(&rules, &input) != RetentionAction::Keep(KeepReason::NotDue) {
+            input.pins = pins::find(broker, &needed, segment.end)?;
+        }
         if broker.replication.leads() != leads {
             break Ok(None);
         }
@@ -301,25 +305,24 @@ fn read_rules(broker: &Broker) -> RetentionRules {
         min_free_bytes: live.min_free_disk_bytes,
         segment_bytes: config.commit_log_segment_bytes,
         forcibly: live.clean_forcibly && is_needed,
-        is_any_replica_full: broker.replication.role.replica().is_some_and(|replica| replica.member.is_any_full()),
+        is_any_replica_full: broker.replication.role.is_any_replica_full(),
     }
 }
 
+/// Leaves the pins out.
 fn read_input(
     broker: &Broker,
-    needed: &NeededMessages,
     segment: OldestSegment,
     trusted_now: UnixMillis,
     is_manual: bool,
     may_have_copies: bool,
 ) -> Result<RetentionInput, ReadError> {
-    let pins = pins::find(broker, needed, segment.end)?;
     let wall = broker.clock.now();
     let usage = broker.log.store.disk_usage()?;
     let archived_until = broker.log.archive.as_ref().map_or(LogOffset::ZERO, Archive::removable_until);
     Ok(RetentionInput {
         segment,
-        pins,
+        pins: Vec::new(),
         archived_until,
         trusted_now,
         wall,

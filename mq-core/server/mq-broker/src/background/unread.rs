@@ -15,7 +15,7 @@ use crate::broker::needed::UnfinishedRange;
 use crate::broker::retention_state::{LastUnreadScan, warning_period};
 use crate::broker::topic_expiry::TopicExpiry;
 use crate::broker::{Broker, Log};
-use crate::control::ALL_OFFSETS;
+use crate::offset_range::{self, ALL_OFFSETS};
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Limit of the log lines in one round. The metrics include all groups.
@@ -214,7 +214,7 @@ pub(super) fn record_expired(broker: &Broker) {
         let from = archived.map_or(from, |archived| archived.max.max(from));
         let end = offsets.end.min(from.plus(log.store.count_below(topic, *queue, from, log.store.min_local())?));
         let carried = log.carried.ranges(topic, *queue, from..end).into_iter();
-        Ok(end.0.saturating_sub(from.0) - carried.map(|(offsets, _)| offsets.end.0 - offsets.start.0).sum::<u64>())
+        Ok(offset_range::length(&(from..end)) - carried.map(|(offsets, _)| offset_range::length(&offsets)).sum::<u64>())
     });
 }
 
@@ -224,7 +224,7 @@ pub(super) fn record_packed_below(broker: &Broker, end: LogOffset) {
     if !carried.is_empty() {
         record(broker, &|UnfinishedRange { topic, queue, offsets }| {
             let lost = carried.ranges(topic, *queue, offsets.clone()).into_iter().filter(|(_, pack)| pack.at < end);
-            Ok(lost.map(|(offsets, _)| offsets.end.0 - offsets.start.0).sum())
+            Ok(lost.map(|(offsets, _)| offset_range::length(&offsets)).sum())
         });
     }
 }

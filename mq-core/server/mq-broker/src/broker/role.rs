@@ -119,6 +119,10 @@ impl RoleState {
         }
     }
 
+    pub(crate) fn is_any_replica_full(&self) -> bool {
+        self.replica().is_some_and(|replica| replica.member.is_any_full())
+    }
+
     /// Returns the first byte that a connected slave lacks.
     pub(crate) fn uncopied_from(&self) -> Option<LogOffset> {
         match self {

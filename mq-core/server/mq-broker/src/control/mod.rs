@@ -16,7 +16,7 @@ mod replay;
 mod stopped_store;
 
 pub(crate) use archive_rules::ControlRecordRules;
-pub(crate) use carried::{ALL_OFFSETS, CarriedMessages, CarriedRecord, PackingError, QueueRecords, split_records};
+pub(crate) use carried::{CarriedMessages, CarriedRecord, PackingError, QueueRecords, split_records};
 pub(crate) use dead_letters::{ClosedDeadLetters, DeadLetterRecord};
 pub(crate) use deletions::TopicDeletionTracker;
 pub(crate) use file_opening::{is_bookkeeping, open_next_file};

@@ -8,13 +8,7 @@ use mq_protocol::dead_letter::DeadLetterState;
 use mq_protocol::ids::QueueOffset;
 use rangemap::RangeSet;
 
-use crate::control::ALL_OFFSETS;
-
-/// Returns the parts of `bounds` that are in `set`, in their order.
-fn within(set: &RangeSet<QueueOffset>, bounds: Range<QueueOffset>) -> impl Iterator<Item = Range<QueueOffset>> {
-    let Range { start, end } = bounds;
-    set.overlapping(bounds).map(move |range| start.max(range.start)..end.min(range.end)).filter(|part| !part.is_empty())
-}
+use crate::offset_range::{ALL_OFFSETS, within};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct QueueStates {

@@ -17,8 +17,9 @@ use tokio::sync::{Notify, OnceCell};
 use super::copies::UnfinishedResends;
 use super::ranges::QueueStates;
 use crate::broker::{Broker, Log};
-use crate::control::{ALL_OFFSETS, ClosedDeadLetters, DeadLetterRecord};
+use crate::control::{ClosedDeadLetters, DeadLetterRecord};
 use crate::delivery::scheduled_messages::first_at;
+use crate::offset_range::{self, ALL_OFFSETS};
 
 /// A record of this many ranges has at most 11 KiB, which fits into the reserve of a full disk.
 const MAX_RANGES_PER_RECORD: usize = 256;
@@ -112,7 +113,7 @@ pub(super) fn closed(
 
 /// Returns the number of offsets in these ranges.
 pub(super) fn count(ranges: &[Range<QueueOffset>]) -> u64 {
-    ranges.iter().map(|range| range.end.0 - range.start.0).sum()
+    ranges.iter().map(offset_range::length).sum()
 }
 
 impl DeadLetterStates {

@@ -12,8 +12,9 @@ use mq_tier::{ArchivedRecord, TierError};
 
 use super::log_read::ArchiveRead;
 use crate::broker::Log;
-use crate::control::{ALL_OFFSETS, CarriedMessages, CarriedRecord};
+use crate::control::{CarriedMessages, CarriedRecord};
 use crate::error::BrokerError;
+use crate::offset_range::ALL_OFFSETS;
 
 /// Limit of the archived records that one pull examines, as for local ones.
 const MAX_SCANNED_RECORDS: usize = 800;

@@ -16,15 +16,14 @@ use mq_protocol::record_view::RecordView;
 use mq_protocol::topic;
 use mq_store::{AppendError, QueryKeyKind, ReadError, Store, TimeWindow};
 use parking_lot::{Mutex, RwLock};
-use rangemap::RangeMap;
+use rangemap::{RangeMap, RangeSet};
 use tracing::error;
 
 pub(crate) use self::pack::{CarriedRecord, PackSummary, QueueRecords, split_records};
 use super::TopicDeletionTracker;
 use super::record::{ControlRecord, PACK_LISTS, PACKS, read_visible, visible_offsets};
+use crate::offset_range::{self, ALL_OFFSETS};
 
-/// All offsets of a queue.
-pub(crate) const ALL_OFFSETS: Range<QueueOffset> = QueueOffset::ZERO..QueueOffset(u64::MAX);
 /// A read of one message reads its whole pack, and each pack takes about 200 bytes of memory.
 const MAX_PACK_BYTES: u64 = 64 << 10;
 /// Limit of the packs in one append and in its list. Sends wait for an append.
@@ -166,7 +165,7 @@ impl CarriedMessages {
         let topics = self.topics.read();
         let packs = topics.values().flat_map(BTreeMap::values).flat_map(RangeMap::iter);
         packs.fold((0, 0), |(messages, bytes), (offsets, pack)| {
-            let count = offsets.end.0 - offsets.start.0;
+            let count = offset_range::length(offsets);
             (messages + count, bytes + pack.bytes_of(count))
         })
     }
@@ -181,6 +180,21 @@ impl CarriedMessages {
     /// Returns the carried parts of a range of offsets, ascending.
     pub(crate) fn ranges(&self, topic: &str, queue: QueueId, within: Range<QueueOffset>) -> Vec<PackedRange> {
         self.with_ranges(topic, queue, within, |ranges| ranges.collect())
+    }
+
+    /// Returns the offsets of `needed` within `bounds` that no pack has.
+    pub(crate) fn uncarried(
+        &self,
+        topic: &str,
+        queue: QueueId,
+        needed: &RangeSet<QueueOffset>,
+        bounds: Range<QueueOffset>,
+    ) -> RangeSet<QueueOffset> {
+        let mut uncarried: RangeSet<_> = offset_range::within(needed, bounds.clone()).collect();
+        for (offsets, _) in self.ranges(topic, queue, bounds) {
+            uncarried.remove(offsets);
+        }
+        uncarried
     }
 
     pub(crate) fn first_range(&self, topic: &str, queue: QueueId, within: Range<QueueOffset>) -> Option<PackedRange> {
@@ -202,7 +216,7 @@ impl CarriedMessages {
         }
         let log_start = self.store.min_local();
         let stored = packs.overlapping(&within).filter(|(_, pack)| pack.at >= log_start);
-        select(&mut stored.map(|(all, pack)| (all.start.max(within.start)..all.end.min(within.end), pack.clone())))
+        select(&mut stored.map(|(all, pack)| (offset_range::intersection(all, &within), pack.clone())))
     }
 
     /// Reads the first carried records in a range of offsets, up to the end of their pack.

@@ -11,6 +11,8 @@ use mq_protocol::record::RecordError;
 use mq_protocol::record_view::{IndexKeyHasher, RecordView};
 use serde::{Deserialize, Serialize};
 
+use crate::offset_range;
+
 /// A pack with so many keys takes no further record.
 const FULL_KEYS: usize = 1000;
 /// Limit of the keys by which a pack is found, so that they fit into its properties.
@@ -43,7 +45,7 @@ pub(crate) struct PackSummary {
 impl PackSummary {
     /// Estimates the size of so many of its records.
     pub(crate) fn bytes_of(&self, records: u64) -> u64 {
-        self.bytes * records / (self.offsets.end.0 - self.offsets.start.0)
+        self.bytes * records / offset_range::length(&self.offsets)
     }
 }
 
