@@ -33,7 +33,8 @@ pub mod metadata {
     pub const LANGUAGE: &str = "x-mq-language";
     /// Checkback's own key. With the value `first`, a receive starts a new group at the oldest message.
     pub const CONSUME_FROM: &str = "x-checkback-consume-from";
-    /// Checkback's own key. With the value `true`, a receive is orderly even if its group is not.
+    /// Checkback's own key. With the value `true`, a receive is orderly even if its group is not. With `key`, the broker
+    /// schedules the group's deliveries, and the member runs the messages of a key in their order.
     pub const CONSUME_ORDER: &str = "x-checkback-consume-order";
     /// Checkback's own key. In a heartbeat, it names the topic of a consumer that sends no settings.
     pub const TOPIC: &str = "x-checkback-topic";
@@ -41,6 +42,8 @@ pub mod metadata {
     pub const TAGS: &str = "x-checkback-tags-bin";
     /// Checkback's own key. In a ChangeInvisibleDuration, it has the error of the message's handler in UTF-8.
     pub const HANDLER_ERROR: &str = "x-checkback-error-bin";
+    /// Checkback's own key. In a ChangeInvisibleDuration, it has the handler's outcome: `failed`, `later` or `permanent`.
+    pub const OUTCOME: &str = "x-checkback-outcome";
     /// A header of Checkback's responses, with the value `1`. Apache's proxy lacks it, and ignores Checkback's properties.
     pub const CHECKBACK_BROKER: &str = "x-checkback-broker";
     /// The time that the client waits for the call: at most eight digits and a unit.

@@ -72,7 +72,7 @@ fn is_system_property(property: &str) -> bool {
         // Deliveries and retries.
         | name::RETRY_TOPIC | name::ORIGIN_MESSAGE_ID | name::RECONSUME_TIME | name::MAX_RECONSUME_TIMES | name::POP_CK
         | name::FIRST_POP_TIME | name::DLQ_ORIGIN_TOPIC | name::DLQ_ORIGIN_MESSAGE_ID | name::HANDLER_ERROR
-        | name::NEXT_TRY_MS | "POP_CK_OFFSET" | "MIN_OFFSET" | "MAX_OFFSET" | "CONSUME_START_TIME"
+        | name::NEXT_TRY_MS | name::WAITING_FROM | "POP_CK_OFFSET" | "MIN_OFFSET" | "MAX_OFFSET" | "CONSUME_START_TIME"
         // Each attempt to send has a span of its own.
         | "traceparent" | "tracestate" | "TRACE_CONTEXT"
     )

@@ -13,6 +13,7 @@ mod coercion;
 pub mod command;
 pub mod compression;
 pub mod dead_letter;
+pub mod delivery;
 pub mod drain;
 pub mod ext;
 pub mod fingerprint;

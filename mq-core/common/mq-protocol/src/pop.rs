@@ -12,11 +12,13 @@ use crate::topic::RETRY_PREFIX;
 
 /// The revive queue for ordered pops. Nothing revives their messages, because the whole queue waits for them.
 pub const ORDERLY: u32 = 999;
+/// Stands for the revive queue in the handles of a group whose deliveries the broker schedules.
+pub const SCHEDULED: u32 = 998;
 /// The limit of messages in one pop, because a checkpoint has 32 bits.
 pub const MAX_MESSAGES: usize = 32;
 
 /// The kind of topic that contains a popped message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PopTopicKind {
     Normal,
     /// `%RETRY%group_topic`.

@@ -112,6 +112,8 @@ pub mod name {
     /// On a message that its consumer sent back, unless it is a dead letter: the time of the next delivery in Unix
     /// milliseconds.
     pub const NEXT_TRY_MS: &str = "CHECKBACK_NEXT_TRY_MS";
+    /// On the copy of a message that waits behind its order key: the kind of topic, queue and offset of the original.
+    pub const WAITING_FROM: &str = "CHECKBACK_WAITING_FROM";
     /// On a message with a long delay level that waits as a timer: when its delay began, in Unix milliseconds.
     pub const DELAYED_SINCE_MS: &str = "CHECKBACK_DELAYED_SINCE_MS";
     /// On such a message: the value that its `DELAY` had.

@@ -31,7 +31,7 @@ pub use config::{
     BrokerConfig, BrokerRole, ConfigError, ConfigWarning, FlushDiskType, Host, LiveConfig, Security, SecurityError,
     SecuritySettings, TierConfig,
 };
-pub use control::has_carried_messages;
+pub use control::{has_carried_messages, has_scheduled_groups};
 pub use delivery::lite::{LiteStart, LiteSubscriptionChange, LiteSubscriptionRequest};
 pub use error::{BrokerError, ErrorKind};
 pub use handle::{NodeHandle, RequestTarget, RoleWatcher, ServicePermit};

@@ -102,7 +102,7 @@ impl RoundBroker {
         let has_passed = queues.iter().any(|row| row.queue.queue_id == copy.queue_id && row.committed.0 > copy.offset);
         // A pop moves the offset before the acknowledgement.
         let popped = Box::pin(self.admin.popped(&self.master, copy)).await?;
-        Ok(popped.error.is_some() || (has_passed && popped.popped_at.is_none()))
+        Ok(popped.error.is_some() || (has_passed && popped.popped_at.is_none() && popped.wait.is_none()))
     }
 
     /// Returns each connected consumer as its group and its client id.

@@ -9,7 +9,7 @@ use mq_grpc_api::metadata;
 use mq_grpc_api::v2::{Code, Resource};
 use mq_protocol::body::Subscription;
 use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::local_broker::LocalBroker;
 use crate::rejection::Rejection;
@@ -29,8 +29,22 @@ pub(crate) struct Call {
     pub(crate) deadline: Option<Instant>,
     /// The subscription in the metadata of a heartbeat.
     pub(crate) subscription: Option<Arc<Subscription>>,
-    /// The handler's error in the metadata of a ChangeInvisibleDuration.
-    pub(crate) handler_error: Option<Arc<str>>,
+    pub(crate) report: Option<Arc<HandlerReport>>,
+}
+
+/// What the metadata of a ChangeInvisibleDuration says about the message's handler.
+pub(crate) struct HandlerReport {
+    pub(crate) outcome: HandlerOutcome,
+    /// It may be empty.
+    pub(crate) error: String,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum HandlerOutcome {
+    /// The request says when the message comes again, and whether that uses an attempt.
+    AsRequested,
+    Failed,
+    Permanent,
 }
 
 impl Call {
@@ -91,13 +105,16 @@ pub(crate) fn subscription(metadata: &MetadataMap) -> Result<Option<Arc<Subscrip
     Ok(Some(Arc::new(Subscription::tags(topic_name(Some(&topic))?, tags, 0))))
 }
 
-/// Reads the handler's error that a consumer reports. An unreadable value counts as none, so that the call still acts.
-pub(crate) fn handler_error(metadata: &MetadataMap) -> Option<Arc<str>> {
-    let bytes = metadata.get_bin(metadata::HANDLER_ERROR)?.to_bytes().ok()?;
-    if bytes.is_empty() {
-        return None;
-    }
-    Some(Arc::from(String::from_utf8_lossy(&bytes).into_owned()))
+/// An unreadable error counts as none, and an unknown outcome as `later`, so that the call still acts.
+pub(crate) fn handler_report(metadata: &MetadataMap) -> Option<Arc<HandlerReport>> {
+    let error = metadata.get_bin(metadata::HANDLER_ERROR).and_then(|value| value.to_bytes().ok()).unwrap_or_default();
+    let outcome = match metadata.get(metadata::OUTCOME).map(MetadataValue::as_encoded_bytes) {
+        None if error.is_empty() => return None,
+        Some(b"failed") => HandlerOutcome::Failed,
+        Some(b"permanent") => HandlerOutcome::Permanent,
+        _ => HandlerOutcome::AsRequested,
+    };
+    Some(Arc::new(HandlerReport { outcome, error: String::from_utf8_lossy(&error).into_owned() }))
 }
 
 /// Returns the deadline of a call that arrives now. An unreadable timeout counts as none.

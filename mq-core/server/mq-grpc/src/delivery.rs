@@ -7,6 +7,8 @@ use std::fmt::Write as _;
 use mq_broker::{ReceivedBatch, ReceivedMessage, Settlement};
 use mq_grpc_api::time::to_proto_duration;
 use mq_grpc_api::v2::{self, Language};
+use mq_protocol::pop::SCHEDULED;
+use mq_protocol::properties::name;
 use prost::Message as _;
 use tracing::warn;
 
@@ -46,13 +48,15 @@ pub(crate) struct Delivery {
     converted: usize,
     /// The first message is converted early, because the status says whether there is one.
     first: Option<Box<v2::Message>>,
+    /// The order key of the last message that could not be converted. The messages of a key follow each other.
+    unreadable_key: Option<Box<str>>,
 }
 
 impl Delivery {
     /// Returns `None` if the batch has no message that can be delivered.
     pub(crate) fn new(call: Call, batch: ReceivedBatch) -> Option<Self> {
         let digest = BodyDigest::for_client(call.session.membership().language());
-        let mut delivery = Self { call, batch, digest, converted: 0, first: None };
+        let mut delivery = Self { call, batch, digest, converted: 0, first: None, unreadable_key: None };
         delivery.first = Some(Box::new(delivery.next()?));
         Some(delivery)
     }
@@ -67,9 +71,15 @@ impl Iterator for Delivery {
         }
         while let Some(received) = self.batch.messages().get(self.converted) {
             self.converted += 1;
+            let key = scheduled_key(received);
+            // The broker takes these back when their predecessor becomes a dead letter.
+            if key.is_some() && key == self.unreadable_key.as_deref() {
+                continue;
+            }
             if let Some(message) = convert(&self.call, received, self.digest) {
                 return Some(message);
             }
+            self.unreadable_key = key.map(Box::from);
         }
         self.batch.confirm_delivery();
         None
@@ -82,6 +92,14 @@ impl Drop for Delivery {
         for ReceivedMessage { receipt, .. } in self.batch.messages() {
             self.call.session.in_flight.take(receipt.clone());
         }
+    }
+}
+
+fn scheduled_key(received: &ReceivedMessage) -> Option<&str> {
+    if received.receipt.handle.revive_qid == SCHEDULED {
+        received.stored.message.property(name::SHARDING_KEY)
+    } else {
+        None
     }
 }
 

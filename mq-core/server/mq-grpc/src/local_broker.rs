@@ -102,7 +102,7 @@ impl LocalBroker {
             "the session of a gRPC client has ended"
         );
         session.end(end);
-        let call = Call { broker: self.clone(), session, deadline: None, subscription: None, handler_error: None };
+        let call = Call { broker: self.clone(), session, deadline: None, subscription: None, report: None };
         call.service().disconnect(call.connection());
         call.session.in_flight.release(call.service(), call.connection(), end);
     }

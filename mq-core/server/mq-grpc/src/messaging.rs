@@ -62,7 +62,7 @@ impl MessagingHandler {
             session,
             deadline: call::deadline(metadata),
             subscription: call::subscription(metadata)?,
-            handler_error: call::handler_error(metadata),
+            report: call::handler_report(metadata),
         })
     }
 

@@ -198,6 +198,15 @@ impl RetryPolicy {
         }
     }
 
+    /// Returns the value of `groupRetryPolicy` with these intervals. The last one repeats.
+    #[must_use]
+    pub fn json_of_intervals(intervals: &[Duration]) -> serde_json::Value {
+        let unused = intervals.first().into_iter().cycle().take(FIRST_RETRY);
+        let next: Vec<u64> =
+            unused.chain(intervals).map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)).collect();
+        serde_json::json!({"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": next}})
+    }
+
     /// Returns false for a malformed policy, which [`Self::from_json`] takes for the default.
     #[must_use]
     pub fn is_valid(group_retry_policy: &serde_json::Value) -> bool {
@@ -255,6 +264,36 @@ pub struct PoppedMessageState {
     /// attempt before. Any other pop has that one in the message's property `CHECKBACK_ERROR`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// `Some` if a scheduled group has not finished the message, and no consumer holds it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait: Option<DeliveryWait>,
+}
+
+/// What a message of a scheduled group waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum DeliveryWait {
+    Consumer,
+    /// `at` is in Unix milliseconds.
+    Retry {
+        at: i64,
+        failed_attempts: u32,
+    },
+    /// The first unfinished message of its order key, which the fields describe.
+    Key {
+        message_id: Option<String>,
+        state: KeyHolderState,
+        error: Option<String>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum KeyHolderState {
+    Ready,
+    InFlight,
+    Retry { at: i64 },
+    DeadLetter,
 }
 
 /// The deliveries of a message after its first one.

@@ -24,6 +24,7 @@ pub(crate) mod registration;
 pub(crate) mod retention;
 pub(crate) mod retry_moves;
 pub(crate) mod revival;
+pub(crate) mod scheduling;
 pub(crate) mod scrub;
 pub(crate) mod time_series;
 pub(crate) mod topic_retention;

@@ -9,6 +9,7 @@ use mq_store::{ReadError, Store};
 use super::carry::{self, MIN_FREED_PER_COPIED_BYTE};
 use crate::broker::Broker;
 use crate::broker::needed::NeededMessages;
+use crate::control::SchedulerRecord;
 use crate::delivery::scheduled_messages::first_at;
 
 /// The size of waiting records is estimated from so many of each queue.
@@ -29,6 +30,7 @@ pub(super) enum PinKind {
     PopCheckpoints,
     NeededMessages,
     DeadLetterStates,
+    Schedulers,
     Snapshot,
     Slave,
     Master,
@@ -47,6 +49,7 @@ impl PinKind {
             Self::PopCheckpoints => "it has pops that are not acknowledged yet",
             Self::NeededMessages => "it has messages that a consumer group has not finished (`mq admin group list`)",
             Self::DeadLetterStates => "it records which dead letters are resent or dismissed",
+            Self::Schedulers => "it records which messages are in flight, or wait for a retry or for their key",
             Self::Snapshot => "it has the last snapshot of the tables",
             Self::Slave => "a connected slave has not copied it yet",
             Self::Master => "the master has not deleted it yet",
@@ -83,6 +86,7 @@ pub(super) fn find(broker: &Broker, needed: &NeededMessages, end: LogOffset) -> 
         (PinKind::SuspendedTimers, broker.delivery.first_suspended_timer()),
         (PinKind::NeededMessages, carry::first_below(broker, needed, end)?),
         (PinKind::DeadLetterStates, broker.dead_letters.needed_from(&broker.log)?),
+        (PinKind::Schedulers, SchedulerRecord::needed_from(store)?),
         (PinKind::Master, kept_by_master(broker)?),
         (PinKind::Snapshot, broker.replication.role.replica().map(|replica| replica.needed_from(store))),
         (PinKind::Slave, broker.replication.role.uncopied_from()),
@@ -126,6 +130,7 @@ fn queues_of(broker: &Broker, kind: PinKind) -> Vec<QueueTail<'_>> {
         | PinKind::SuspendedTimers
         | PinKind::NeededMessages
         | PinKind::DeadLetterStates
+        | PinKind::Schedulers
         | PinKind::Snapshot
         | PinKind::Slave
         | PinKind::Master => Vec::new(),
@@ -198,7 +203,8 @@ fn can_move(broker: &Broker, kind: PinKind) -> bool {
         | PinKind::ParkedHalves
         | PinKind::PopCheckpoints
         | PinKind::NeededMessages
-        | PinKind::DeadLetterStates => true,
+        | PinKind::DeadLetterStates
+        | PinKind::Schedulers => true,
         PinKind::DelayLevels => broker.delivery.timers().is_ok(),
         PinKind::SuspendedTimers | PinKind::Snapshot | PinKind::UnexportedTimers | PinKind::Slave | PinKind::Master => {
             false
@@ -218,6 +224,7 @@ fn bytes_below(
         PinKind::Timers => return Ok(broker.delivery.timers()?.roll_bytes(end, limit)?),
         PinKind::NeededMessages => return Ok(carry::bytes_below(broker, needed, end, limit)?),
         PinKind::DeadLetterStates => return Ok(broker.dead_letters.renewal_bytes()),
+        PinKind::Schedulers => return Ok(broker.schedulers.renewal_bytes()),
         _ => {}
     }
     let store = &broker.log.store;
@@ -268,6 +275,7 @@ fn move_below(
         PinKind::PopCheckpoints => delivery.pops.renew(end, &broker.metadata.offsets, broker.clock.now())?,
         PinKind::NeededMessages => return Ok(carry::carry_below(broker, needed, file_of(store, pin.at)..end)?),
         PinKind::DeadLetterStates => broker.dead_letter_writer().renew()?,
+        PinKind::Schedulers => broker.renew_schedulers()?,
         PinKind::SuspendedTimers | PinKind::Snapshot | PinKind::UnexportedTimers | PinKind::Slave | PinKind::Master => {
         }
     }

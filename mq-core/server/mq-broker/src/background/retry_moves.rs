@@ -62,7 +62,9 @@ fn stranded_queues(broker: &Broker, with_pulls: bool) -> Vec<GroupQueue> {
     if with_pulls {
         for (group, subscribed) in broker.peers.clients.subscriptions_beside_retries() {
             let retries = broker.pop_retry_topics(&group, &subscribed);
-            if !retries.is_empty() && only_pulls(broker, &group, &subscribed) {
+            // A scheduler first hands its own messages over, which precede those of its overflow queues.
+            let is_scheduled = broker.schedulers.get(&group, &subscribed).is_some();
+            if !retries.is_empty() && !is_scheduled && only_pulls(broker, &group, &subscribed) {
                 topics.extend(retries.into_iter().map(|retries| (group.clone(), retries)));
             }
         }
@@ -119,12 +121,7 @@ async fn move_batch(broker: &Arc<Broker>, source: &GroupQueue) -> Result<(), Bro
         }
         Ok(broker.log.store.end())
     });
-    let end = appending.await?;
-    broker.log.request_flush();
-    let mut high_watermark = broker.log.durability.high_watermark.subscribe();
-    if high_watermark.wait_for(|committed| *committed >= end).await.is_err() {
-        return Err(BrokerError::store_closed());
-    }
+    broker.log.wait_for_commit(appending.await?).await?;
     let shared = source.clone();
     broker.run_blocking(move |broker| advance(broker, &shared, next)).await;
     Ok(())
@@ -148,6 +145,7 @@ fn copy(broker: &Broker, source: &GroupQueue, message: Message) -> Result<Messag
     let origin = origin.to_owned();
     let mut properties = message.parsed_properties();
     properties.set(name::RETRY_TOPIC, origin.as_str());
+    properties.remove(name::WAITING_FROM);
     let store_host = broker.log.store_host;
     let copy = Message { queue_id: QueueId(0), store_host, prepared_transaction_offset: LogOffset::ZERO, ..message };
     let retries = if !is_for_pops {

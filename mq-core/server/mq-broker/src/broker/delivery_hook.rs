@@ -38,10 +38,11 @@ pub(crate) struct ReadHook<'r> {
 impl ReadHook<'_> {
     /// A damaged record passes, so that the reader reports it as usual.
     pub(crate) fn allows(self, record: &[u8]) -> bool {
-        match StoredMessage::decode(&Bytes::copy_from_slice(record)) {
-            Ok(stored) => self.hook.allows(self.consumer, &stored),
-            Err(_) => true,
-        }
+        StoredMessage::decode(&Bytes::copy_from_slice(record)).ok().is_none_or(|stored| self.allows_message(&stored))
+    }
+
+    pub(crate) fn allows_message(self, stored: &StoredMessage) -> bool {
+        self.hook.allows(self.consumer, stored)
     }
 }
 
@@ -52,6 +53,11 @@ impl Broker {
     /// If the broker has a hook already.
     pub fn set_delivery_hook(&self, hook: Arc<dyn DeliveryHook>) {
         assert!(self.peers.delivery_hook.set(hook).is_ok(), "a broker has only one delivery hook");
+    }
+
+    /// Returns the delay of a failed message, which only a test changes.
+    pub(crate) fn hooked_delay(&self, delay: Duration) -> Duration {
+        self.peers.delivery_hook.get().map_or(delay, |hook| hook.retry_delay(delay))
     }
 
     /// Returns `None` outside a test. A group that pulls is ordered if it locks queues.

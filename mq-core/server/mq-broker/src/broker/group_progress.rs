@@ -18,6 +18,7 @@ pub(crate) struct QueueBacklog {
     /// The oldest unread message. Popped messages are taken to lie right before `next`.
     pub(crate) oldest: Option<QueueOffset>,
     pub(crate) popped: u64,
+    /// Retries that are not due, and messages that wait in a scheduler.
     pub(crate) delayed: u64,
 }
 
@@ -67,15 +68,18 @@ impl Broker {
     /// Returns what a group has not read in a queue, for lag, metrics, the expiry warning and the drain. The connected
     /// members do not matter, because the member for a topic may be stopped.
     pub(crate) fn backlog(&self, group: &str, topic: &str, queue_id: QueueId) -> QueueBacklog {
-        let committed = self.metadata.offsets.get(group, topic, queue_id).unwrap_or(QueueOffset::ZERO);
+        let scheduled = self.scheduled_progress(group, topic, queue_id);
+        let committed = self.metadata.offsets.get(group, topic, queue_id).unwrap_or_default().max(scheduled.position);
         let (next, bounds) = match self.log.queue_bounds(topic, queue_id) {
             Ok(bounds) => (committed.max(bounds.min), bounds),
             // Until the archive is listed, it may have every message from the group's offset on.
             Err(_) => (committed, self.log.store.queue_bounds(topic, queue_id)),
         };
         let popped = self.popped_before_offset(group, topic, queue_id);
-        let delayed = self.delayed_retries(group, topic, queue_id);
-        let oldest = Some(QueueOffset(next.0.saturating_sub(popped)).max(bounds.min)).filter(|at| *at < bounds.max);
+        let oldest = QueueOffset(next.0.saturating_sub(popped)).min(scheduled.oldest.unwrap_or(next));
+        let oldest = Some(oldest.max(bounds.min)).filter(|at| *at < bounds.max);
+        let popped = popped + scheduled.counts.in_flight;
+        let delayed = self.delayed_retries(group, topic, queue_id) + scheduled.counts.waiting;
         QueueBacklog { next, end: bounds.max, oldest, popped, delayed }
     }
 
@@ -106,6 +110,17 @@ impl Broker {
         self.delivery.pops.in_flight_unordered(&group_queue) as u64
     }
 
+    /// Returns how many messages before a group's offset only a pop can deliver again.
+    pub(crate) fn unfinished_before_offset(&self, group: &str, topic: &str, queue_id: QueueId) -> u64 {
+        let scheduled = self.scheduled_progress(group, topic, queue_id).counts;
+        self.popped_before_offset(group, topic, queue_id) + scheduled.in_flight + scheduled.waiting
+    }
+
+    /// Returns the messages that all groups have in flight, without those of orderly pops.
+    pub(crate) fn popped_in_total(&self) -> u64 {
+        self.delivery.pops.in_flight_in_total() as u64 + self.schedulers.in_flight()
+    }
+
     /// Returns how many retries of a group that pulls are not due yet. They count for queue 0 of its retry topic.
     fn delayed_retries(&self, group: &str, topic: &str, queue_id: QueueId) -> u64 {
         if queue_id != QueueId(0) || topic.strip_prefix(topic::RETRY_PREFIX) != Some(group) {
@@ -117,12 +132,16 @@ impl Broker {
     }
 
     /// Moves a group to any offset of a queue, for an operator.
-    pub(crate) fn reset_offset(&self, group: &str, topic: &str, queue_id: QueueId, to: QueueOffset) {
-        self.delivery.pops.reset(
-            &GroupQueue { topic: topic.into(), group: group.into(), queue_id },
-            to,
-            &self.metadata.offsets,
-        );
+    pub(crate) fn reset_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: QueueId,
+        to: QueueOffset,
+    ) -> Result<(), BrokerError> {
+        let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
+        let move_offset = || self.delivery.pops.reset(&group_queue, to, &self.metadata.offsets);
+        Ok(self.seek_scheduler(group, topic, queue_id, to, move_offset)?)
     }
 
     /// Moves a group in these queues of a topic, and has its connected consumers continue there.
@@ -138,10 +157,11 @@ impl Broker {
         }
         for (&queue_id, &to) in targets {
             let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };
-            let no_pop = self.delivery.pops.lock(&group_queue);
-            self.delivery.pops.seek_locked(&group_queue, to, offsets);
-            offsets.redirect(group, topic, queue_id, to);
-            drop(no_pop);
+            self.seek_scheduler(group, topic, queue_id, to, || {
+                let _no_pop = self.delivery.pops.lock(&group_queue);
+                self.delivery.pops.seek_locked(&group_queue, to, offsets);
+                offsets.redirect(group, topic, queue_id, to);
+            })?;
             self.peers.held.pulls.release(&group_queue.topic, queue_id);
             self.peers.held.pops.wake(&group_queue.topic, &group_queue.group, Some(queue_id));
         }
@@ -153,11 +173,13 @@ impl Broker {
         for queue_id in self.read_queues(topic) {
             self.delivery.pops.orders().forget(&GroupQueue { topic: topic.into(), group: group.into(), queue_id });
         }
+        self.close_scheduler(group, topic)?;
         self.discard_unordered_pops(group, topic)
     }
 
-    /// Acknowledges a group's unordered pops of a topic. An orderly pop blocks its queue until the group is moved.
+    /// Acknowledges a group's unordered and scheduled pops of a topic. An orderly pop blocks its queue until the group is moved.
     pub(crate) fn discard_unordered_pops(&self, group: &str, topic: &str) -> Result<(), BrokerError> {
+        self.discard_scheduled(group, topic)?;
         self.delivery.pops.catch_up(&self.metadata.offsets)?;
         for queue_id in self.read_queues(topic) {
             let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id };

@@ -19,6 +19,7 @@ use super::topic_expiry::{ArchivedStoreTimes, TopicExpiryTable};
 use crate::config::FlushDiskType;
 use crate::control::{CarriedMessages, TopicDeletionTracker};
 use crate::delivery::deleted_copies::DeletedCopyFilter;
+use crate::error::BrokerError;
 use crate::failure::StoreFailure;
 use crate::notifier::Notifier;
 
@@ -78,6 +79,14 @@ impl Log {
         if !self.durability.responses_wait {
             self.durability.flush_notifier.notify();
         }
+    }
+
+    /// Completes once the log is durable and committed up to `end`.
+    pub(crate) async fn wait_for_commit(&self, end: LogOffset) -> Result<(), BrokerError> {
+        self.request_flush();
+        let mut high_watermark = self.durability.high_watermark.subscribe();
+        let committed = high_watermark.wait_for(|committed| *committed >= end).await;
+        committed.map(drop).map_err(|_| BrokerError::store_closed())
     }
 
     /// Syncs the log for all waiting half messages and verdicts at once, until `notifier` stops it.

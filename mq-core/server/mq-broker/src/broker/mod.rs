@@ -21,7 +21,9 @@ mod reader;
 mod readiness;
 pub(crate) mod replica;
 pub(crate) mod retention_state;
+pub(crate) mod retry_rules;
 pub(crate) mod role;
+pub(crate) mod scheduling;
 mod security;
 pub(crate) mod settings;
 mod shared_settings;
@@ -89,6 +91,7 @@ pub(crate) use reader::{LiteMessageReader, LogRead, PoppedMessageReads, QueueRea
 use retention_state::RetentionState;
 pub(crate) use role::ReplicationState;
 use role::RoleState;
+use scheduling::SchedulerTable;
 use settings::{store_host, store_options, timer_options, transaction_options};
 pub(crate) use shared_settings::SharedSettings;
 use store_listener::StoreEventSink;
@@ -111,6 +114,8 @@ pub struct Broker {
     pub(crate) transactions: Coordinator,
     pub(crate) delivery: PopAndDelayState,
     pub(crate) dead_letters: Arc<DeadLetterStates>,
+    /// Empty until this broker leads.
+    pub(crate) schedulers: SchedulerTable,
     pub(crate) peers: PeerRegistries,
     pub(crate) access: AccessControl,
     pub(crate) metrics: Metrics,
@@ -270,6 +275,7 @@ impl Broker {
                 broker_properties: BrokerAddedProperties::new(REGION, TRACE_ON, &config.cluster_name),
             },
             dead_letters: Arc::default(),
+            schedulers: SchedulerTable::default(),
             peers: PeerRegistries::new(&config),
             access: AccessControl::default(),
             metrics: Metrics { started_at: now, stats, instruments: Arc::new(BrokerMetricInstruments::new()) },
@@ -285,6 +291,7 @@ impl Broker {
         self.protect_log(&self.metadata.users.load());
         if leads {
             self.lead_dead_letters()?;
+            self.lead_schedulers()?;
             self.start_recording();
         } else {
             self.dead_letters.catch_up(&self.log)?;
@@ -315,6 +322,7 @@ impl Broker {
         self.log.carried.catch_up()?;
         self.log.forget_default_expiry();
         self.lead_dead_letters()?;
+        self.lead_schedulers()?;
         self.transactions.lead()?;
         self.delivery.pops.catch_up(&self.metadata.offsets)?;
         self.leader_state.schedule.lock().recover()

@@ -1,6 +1,6 @@
 //! Finds the needed messages: those that a consumer group has not finished. They stay readable beyond the retention.
 //!
-//! A message is unfinished while it is unread, in flight, or an open dead letter. A retry is an unread message of the
+//! A message is unfinished while it is unread, in flight, in a scheduler, or an open dead letter. A retry is an unread message of the
 //! group's retry topic once it is due, and until then its delay keeps it.
 
 use std::collections::{BTreeMap, HashMap};
@@ -94,7 +94,7 @@ impl Broker {
         !topic::is_system(topic) && self.metadata.topics.reserve_time(topic).is_none()
     }
 
-    /// Returns a group's unread messages and open dead letters. A range may begin with messages that are deleted.
+    /// Returns a group's unread and scheduled messages and its open dead letters. A range may begin with messages that are deleted.
     pub(crate) fn unfinished(&self, group: &str) -> Vec<UnfinishedRange> {
         let mut ranges = Vec::new();
         for topic in self.topics_of(group).into_iter().map(ByteString::from) {
@@ -113,6 +113,8 @@ impl Broker {
             let open = self.dead_letters.open_ranges(group, queue, bounds);
             ranges.extend(open.into_iter().map(|offsets| UnfinishedRange { topic: topic.clone(), queue, offsets }));
         }
+        // A scheduler turns unread messages into entries. So these come last, or a read in between would hide some.
+        ranges.extend(self.scheduled_ranges(group));
         ranges
     }
 }

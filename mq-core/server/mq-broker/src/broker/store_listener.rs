@@ -14,7 +14,7 @@ use tracing::error;
 
 use super::log::DurabilityState;
 use crate::config::delay_levels::{self, DelayLevels};
-use crate::control::{DeadLetterRecord, TimerImportRecord};
+use crate::control::{DeadLetterRecord, SchedulerRecord, TimerImportRecord};
 use crate::delivery::scheduled_messages;
 use crate::failure::StoreFailure;
 use crate::peers::held_requests::HeldRequests;
@@ -47,6 +47,9 @@ impl DispatchRules for BrokerRecordRules {
     fn followers(&self, record: &StoredMessage) -> usize {
         if let Some(resend) = DeadLetterRecord::from_message(&record.message) {
             return resend.copies;
+        }
+        if let Some(copies) = SchedulerRecord::copies_after(&record.message) {
+            return copies;
         }
         match TimerImportRecord::read(&record.message) {
             Some(import) => import.timers,

@@ -2,7 +2,7 @@
 //! restore from the archive, has it at the same offset. This folder knows the tables as JSON and bytes only.
 //!
 //! A master outside a group writes them only while the tier is on. Every master records deletions of topics, imports of
-//! timers, the states of dead letters, and the opening of a file after one that has ended early.
+//! timers, the states of dead letters, scheduled deliveries, and the opening of a file after one that has ended early.
 
 mod archive_rules;
 mod carried;
@@ -13,6 +13,7 @@ mod imports;
 mod record;
 mod recorder;
 mod replay;
+mod scheduler;
 mod stopped_store;
 
 pub(crate) use archive_rules::ControlRecordRules;
@@ -27,4 +28,5 @@ pub(crate) use replay::{
     ControlRecordReplayer, ControlReplayBatch, ControlReplayError, has_snapshot, has_users, last_snapshot,
     log_start_of_snapshot,
 };
-pub use stopped_store::has_carried_messages;
+pub(crate) use scheduler::SchedulerRecord;
+pub use stopped_store::{has_carried_messages, has_scheduled_groups};

@@ -38,11 +38,13 @@ pub(super) const IMPORTS: QueueId = QueueId(4);
 pub(super) const DEAD_LETTERS: QueueId = QueueId(5);
 pub(super) const PACKS: QueueId = QueueId(6);
 pub(super) const PACK_LISTS: QueueId = QueueId(7);
+pub(super) const SCHEDULERS: QueueId = QueueId(8);
 
 const JSON: i32 = 1;
 const OFFSET_CHANGES: i32 = 2;
-const ALL_OFFSETS: i32 = 3;
+const OFFSET_SNAPSHOT: i32 = 3;
 const PACK: i32 = 4;
+const SCHEDULER: i32 = 5;
 
 /// The tables that are recorded as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -123,14 +125,17 @@ pub(crate) enum ControlRecord {
     AllOffsets(Bytes),
     #[serde(skip)]
     Pack(Bytes),
+    #[serde(skip)]
+    Scheduler(Bytes),
 }
 
 impl ControlRecord {
     pub(super) fn message(&self, queue_id: QueueId, host: SocketAddr, now: UnixMillis) -> Message {
         let (flag, body) = match self {
             Self::OffsetChanges(bytes) => (OFFSET_CHANGES, bytes.clone()),
-            Self::AllOffsets(bytes) => (ALL_OFFSETS, bytes.clone()),
+            Self::AllOffsets(bytes) => (OFFSET_SNAPSHOT, bytes.clone()),
             Self::Pack(bytes) => (PACK, bytes.clone()),
+            Self::Scheduler(bytes) => (SCHEDULER, bytes.clone()),
             Self::SerializedTable(name, table) => {
                 let name = body::to_json(name);
                 let parts: [&[u8]; 5] = [br#"{"table":["#, &name, b",", table, b"]}"];
@@ -161,8 +166,9 @@ impl ControlRecord {
                 record => Ok(record),
             },
             OFFSET_CHANGES => Ok(Self::OffsetChanges(message.body.clone())),
-            ALL_OFFSETS => Ok(Self::AllOffsets(message.body.clone())),
+            OFFSET_SNAPSHOT => Ok(Self::AllOffsets(message.body.clone())),
             PACK => Ok(Self::Pack(message.body.clone())),
+            SCHEDULER => Ok(Self::Scheduler(message.body.clone())),
             flag => Err(format!("unknown flag {flag}")),
         }
     }

@@ -109,6 +109,7 @@ impl ControlRecordReplayer {
             | ControlRecord::TimersImported(_)
             | ControlRecord::DeadLetters(_)
             | ControlRecord::Pack(_)
+            | ControlRecord::Scheduler(_)
             | ControlRecord::PackList(_)
             | ControlRecord::SerializedTable(..) => {}
             ControlRecord::SnapshotBegin => self.all_offsets = Some(Vec::new()),

@@ -1,4 +1,4 @@
-//! Later and repeated deliveries: delayed messages, timers, pops and lite topics, each with its own state.
+//! Later and repeated deliveries: delayed messages, timers, pops, schedulers and lite topics, each with its own state.
 
 mod deadlines;
 pub(crate) mod delayed_retries;
@@ -10,5 +10,6 @@ pub(crate) mod precedence;
 pub(crate) mod schedule;
 pub(crate) mod schedule_progress;
 pub(crate) mod scheduled_messages;
+pub(crate) mod scheduler;
 pub(crate) mod send_properties;
 pub(crate) mod timers;

@@ -10,7 +10,7 @@ use tracing::error;
 use crate::background::registration;
 use crate::background::{
     archive, checkback, cluster, dead_letters, deletions, drain, expansion, file_roll, housekeeping, lite, rate_claims,
-    rebalance, recording, retention, retry_moves, revival, time_series, topic_retention, transactions,
+    rebalance, recording, retention, retry_moves, revival, scheduling, time_series, topic_retention, transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -85,6 +85,7 @@ impl TaskGroup {
             tasks.task("recording of tables", recording::run);
         }
         tasks.task("import of dead letters' states", dead_letters::run_import);
+        tasks.task("scheduling of deliveries", scheduling::run);
         tasks.task("move of retries", retry_moves::run);
         tasks.task("copy of groups from other brokers", expansion::run);
         // The drain starts before the timer driver, which must know the cutoff so as not to deliver exported timers.

@@ -26,9 +26,21 @@ pub(crate) struct PopRequest {
     /// `None`: any queue.
     pub(crate) queue_id: Option<QueueId>,
     pub(crate) order: bool,
+    pub(crate) key_order: KeyOrderSupport,
     pub(crate) attempt_id: Option<ByteString>,
     /// `None`: a notification, which only checks whether a message is available.
     pub(crate) pop: Option<PopOptions>,
+}
+
+/// What a member can do in a group whose deliveries the broker schedules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyOrderSupport {
+    /// It builds its own receipt handles, as remoting clients do, so it reads past the scheduler.
+    None,
+    /// It gets one message of a key at a time.
+    Single,
+    /// It runs several messages of a key in their order, and asks for a scheduler.
+    Runs,
 }
 
 /// How a pop takes messages.
@@ -44,7 +56,15 @@ pub(crate) struct PopOptions {
 impl PopRequest {
     /// Makes a request that takes no messages and ignores their order.
     pub(crate) fn new(group: &str, topic: &str, queue_id: Option<QueueId>) -> Self {
-        Self { topic: topic.into(), group: group.into(), queue_id, order: false, attempt_id: None, pop: None }
+        Self {
+            topic: topic.into(),
+            group: group.into(),
+            queue_id,
+            order: false,
+            key_order: KeyOrderSupport::None,
+            attempt_id: None,
+            pop: None,
+        }
     }
 
     fn wants(&self, tags_code: i64) -> bool {

@@ -96,7 +96,8 @@ impl Service {
 /// Fails while a group has messages of a topic that only a pop can deliver again.
 fn check_pops_finished(broker: &Broker, group: &str, topic: &str) -> Result<(), BrokerError> {
     broker.delivery.pops.catch_up(&broker.metadata.offsets)?;
-    let mut open: u64 = broker.read_queues(topic).map(|queue| broker.popped_before_offset(group, topic, queue)).sum();
+    let mut open: u64 =
+        broker.read_queues(topic).map(|queue| broker.unfinished_before_offset(group, topic, queue)).sum();
     for retries in broker.pop_retry_topics(group, topic) {
         open += broker.read_queues(&retries).map(|queue| broker.backlog(group, &retries, queue).lag()).sum::<u64>();
     }

@@ -185,7 +185,7 @@ fn commit(
             return Err(BrokerError::lite_queue_reset(group, topic));
         }
         return persist(broker, move |broker| {
-            broker.reset_offset(&header.consumer_group, &header.topic, header.queue_id, offset);
+            broker.reset_offset(&header.consumer_group, &header.topic, header.queue_id, offset)
         });
     };
     let end = broker.log.store.queue_bounds(topic, *queue_id).max;
@@ -198,7 +198,10 @@ fn commit(
     ) {
         Ok(OffsetCommitOutcome::Unchanged | OffsetCommitOutcome::Stored) => ready(()),
         // Losing a higher offset repeats messages, but losing a lower one skips them. So it is written at once.
-        Ok(OffsetCommitOutcome::Lowered) => persist(broker, |broker| broker.metadata.offsets.write_journal_blocking()),
+        Ok(OffsetCommitOutcome::Lowered) => persist(broker, |broker| {
+            broker.metadata.offsets.write_journal_blocking();
+            Ok(())
+        }),
         Err(error) => {
             let message = format!("offset {offset} of group [{group}] in topic[{topic}] is not committed: {error}");
             Err(BrokerError::new(ErrorKind::StaleOffset, message))
@@ -207,9 +210,12 @@ fn commit(
 }
 
 /// Writes an offset to disk, and waits until the other replicas have it.
-fn persist(broker: &Arc<Broker>, write: impl FnOnce(&Broker) + Send + 'static) -> CompletionResult<()> {
+fn persist(
+    broker: &Arc<Broker>,
+    write: impl FnOnce(&Broker) -> Result<(), BrokerError> + Send + 'static,
+) -> CompletionResult<()> {
     let writing = Completion::blocking(broker, move |broker| {
-        write(broker);
+        write(broker)?;
         ready(())
     });
     PreResponseCheck::Tables.apply(broker, Ok(writing))

@@ -20,20 +20,26 @@ use super::pop_scan::{self, PopReadTier};
 use super::pull_rules::check_filter_enabled;
 use super::read_rules::{admit_read, check_predecessor, subscription};
 use super::receipts::millis;
+use super::scheduled_pop::{self, ScheduledPop};
+use super::scheduled_state;
 use super::throttle::ReadPermit;
 use super::{Completion, CompletionResult, Operation, PendingResult, PopResult, PopStatus, Service};
+use crate::broker::scheduling::ScheduledSubscription;
 use crate::broker::{Broker, LogRead, QueueReader, Target};
 use crate::delivery::lite::LitePopRequest;
 use crate::delivery::pop::GroupQueue;
+use crate::delivery::scheduler::Place;
 use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_INVISIBLE;
 use crate::peers::clients::{FilterConflict, GroupTopic};
 use crate::peers::connection::{Connection, PollResumeTarget};
-use crate::peers::held_pops::{HeldPop, PendingPop, PopOptions, PopRequest};
+use crate::peers::held_pops::{HeldPop, KeyOrderSupport, PendingPop, PopOptions, PopRequest};
 use crate::peers::selector::MessageSelector;
 
 /// How long a pop waits for a read from the archive before it tries its other queues.
 const PENDING_READ_WAIT: Duration = Duration::from_millis(200);
+/// How often a scheduled pop looks whether the members that pull have left.
+const PULLING_MEMBER_WAIT: Duration = Duration::from_millis(500);
 /// The unit of a group's `consumeTimeoutMinute`.
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -57,6 +63,18 @@ pub struct ReceiveRequest {
     pub from_first: bool,
     /// A queue delivers nothing while one of its messages is in flight.
     pub is_orderly: bool,
+    /// The broker schedules the group's deliveries from now on, and the member runs the messages of a key in their order.
+    pub orders_by_key: bool,
+}
+
+impl ReceiveRequest {
+    fn key_order(&self, mode: PopMode) -> KeyOrderSupport {
+        match mode {
+            PopMode::Direct { .. } => KeyOrderSupport::None,
+            PopMode::Managed if self.orders_by_key => KeyOrderSupport::Runs,
+            PopMode::Managed => KeyOrderSupport::Single,
+        }
+    }
 }
 
 /// Who decides how a pop reads.
@@ -153,21 +171,38 @@ impl Service {
     pub fn is_popped(&self, from: &Connection, message: PoppedMessageQuery) -> PendingResult<'_, PoppedMessageState> {
         let PoppedMessageQuery { group, topic, queue_id, offset } = message;
         self.begin(from, Operation::DescribePop, [Target::Group(&group)]).run_blocking(move |broker| {
-            broker.delivery.pops.catch_up(&broker.metadata.offsets)?;
             let group_queue = GroupQueue { topic: topic.into(), group: group.into(), queue_id: QueueId(queue_id) };
-            let held = broker.delivery.pops.held(&group_queue, QueueOffset(offset));
-            let redeliveries = broker.delivery.pops.orders().redeliveries(&group_queue, QueueOffset(offset));
-            let error = held.and_then(|(popped_at, _)| {
-                broker.delivery.pops.last_error(&group_queue, QueueOffset(offset), popped_at)
-            });
-            ready(PoppedMessageState {
-                popped_at: held.map(|(popped_at, _)| popped_at.0),
-                until: held.and_then(|(_, until)| until).map(|until| until.0),
-                redeliveries,
-                error,
+            let GroupQueue { topic, group, queue_id } = &group_queue;
+            let offset = QueueOffset(offset);
+            let Some((subscription, source)) = broker.scheduler_of(group, topic, *queue_id) else {
+                return ready(describe_pop(broker, &group_queue, offset)?);
+            };
+            after_read(broker, broker.log.message_in_queue(topic, *queue_id, offset)?, move |broker, stored| {
+                match scheduled_state::describe(broker, &subscription, Place { source, offset }, stored.as_ref()) {
+                    Some(state) => ready(state),
+                    None => ready(describe_pop(broker, &group_queue, offset)?),
+                }
             })
         })
     }
+}
+
+fn describe_pop(
+    broker: &Broker,
+    group_queue: &GroupQueue,
+    offset: QueueOffset,
+) -> Result<PoppedMessageState, BrokerError> {
+    let pops = &broker.delivery.pops;
+    pops.catch_up(&broker.metadata.offsets)?;
+    let held = pops.held(group_queue, offset);
+    let redeliveries = pops.orders().redeliveries(group_queue, offset);
+    Ok(PoppedMessageState {
+        popped_at: held.map(|(popped_at, _)| popped_at.0),
+        until: held.and_then(|(_, until)| until).map(|until| until.0),
+        redeliveries,
+        error: held.and_then(|(popped_at, _)| pops.last_error(group_queue, offset, popped_at)),
+        wait: None,
+    })
 }
 
 fn start(
@@ -190,6 +225,7 @@ fn start(
         group: request.group.clone(),
         queue_id,
         order: request.is_orderly || (mode == PopMode::Managed && config.consume_message_orderly),
+        key_order: request.key_order(mode),
         attempt_id: request.attempt_id.clone(),
         pop: None,
     };
@@ -201,7 +237,7 @@ fn start(
         return await_lite_pop(broker, from, lite_pop, request.wait).and_then(move |messages| {
             if !messages.is_empty() {
                 popped.status = PopStatus::Found;
-                popped.lite_messages = messages;
+                popped.decoded = messages;
             }
             Ok(popped)
         });
@@ -224,7 +260,15 @@ fn start_waiting(broker: &Arc<Broker>, from: &Connection, request: &ReceiveReque
         return await_lite_pop(broker, from, nothing, wait).and_then(|_| Ok(true));
     }
     let order = request.is_orderly || config.consume_message_orderly;
-    let notification = PopRequest { topic, group, queue_id: None, order, attempt_id, pop: None };
+    let notification = PopRequest {
+        topic,
+        group,
+        queue_id: None,
+        order,
+        key_order: request.key_order(PopMode::Managed),
+        attempt_id,
+        pop: None,
+    };
     let selector = register_filter(broker, from, request, PopMode::Managed)?;
     let options = PopOptions { max_messages: 0, invisible_time: 0, from_last: !request.from_first, selector };
     set_group_start(broker, &notification, &options);
@@ -238,6 +282,12 @@ fn start_waiting(broker: &Arc<Broker>, from: &Connection, request: &ReceiveReque
 
 /// Fixes the start of a new group by a pop of no messages. It would otherwise skip what arrives before its first pop.
 fn set_group_start(broker: &Arc<Broker>, request: &PopRequest, options: &PopOptions) {
+    // A scheduler completes the resets of a group that has begun.
+    if scheduled_pop::subscription(broker, request).is_some()
+        && !broker.metadata.offsets.queue_offsets(&request.group, &request.topic).is_empty()
+    {
+        return;
+    }
     let nothing = PopOptions { max_messages: 0, ..options.clone() };
     if let Err(error) = pop_scan::take(broker, request, &nothing, PopReadTier::Memory, &mut QueueReader::default()) {
         tracing::debug!(%error, "the start of a waiting group was not set; its next pop tries again");
@@ -334,10 +384,21 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
 
 fn try_poll(broker: &Arc<Broker>, from: &Connection, mut poll: PendingPop) -> CompletionResult<PopResult> {
     let PopRequest { group, topic, queue_id, pop, .. } = &poll.request;
-    if let Err(retry_at) = check_predecessor(broker, group, topic, || poll.request.order) {
+    let config = broker.metadata.groups.get(group);
+    let scheduled = scheduled_pop::subscription(broker, &poll.request)
+        .or_else(|| scheduled_pop::create_if_asked(broker, &poll.request, config.as_deref()?));
+    let turn = match &scheduled {
+        // Both kinds of members would get the same messages.
+        Some(subscription) if broker.is_pulled(group, topic) => {
+            subscription.lock().received_at = broker.clock.uptime();
+            Err(Instant::now() + PULLING_MEMBER_WAIT)
+        }
+        Some(_) => Ok(()),
+        None => check_predecessor(broker, group, topic, || poll.request.order),
+    };
+    if let Err(retry_at) = turn {
         return hold_throttled(broker, from, poll, retry_at);
     }
-    let config = broker.metadata.groups.get(group);
     let wanted = pop.as_ref().map_or(1, |options| options.max_messages);
     let permit =
         match ReadPermit::acquire(broker, config.as_deref(), (from.id(), topic, queue_id, pop.is_some()), wanted) {
@@ -345,6 +406,9 @@ fn try_poll(broker: &Arc<Broker>, from: &Connection, mut poll: PendingPop) -> Co
             Err(retry_at) => return hold_throttled(broker, from, poll, retry_at),
         };
     poll.is_throttled = false;
+    if let Some(subscription) = scheduled {
+        return Ok(Completion::from_future(take_scheduled(broker.clone(), from.clone(), subscription, poll, permit)));
+    }
     // A queue that needs the archive goes first, or it would starve while the other queues keep having messages.
     let reader = QueueReader::at_positions(&broker.log, || pop_scan::positions(broker, &poll.request));
     if reader.is_pending() {
@@ -352,8 +416,7 @@ fn try_poll(broker: &Arc<Broker>, from: &Connection, mut poll: PendingPop) -> Co
     }
     // An error of the disk occurs again on the blocking pool, which can report it.
     if let Some(options) = &poll.request.pop
-        && pop_scan::may_read_disk(&broker.log, &broker.metadata, &broker.delivery.pops, &poll.request, options)
-            .unwrap_or(true)
+        && pop_scan::may_read_disk(broker, &poll.request, options).unwrap_or(true)
     {
         let from = from.clone();
         return Ok(Completion::blocking(broker, move |broker| {
@@ -361,6 +424,69 @@ fn try_poll(broker: &Arc<Broker>, from: &Connection, mut poll: PendingPop) -> Co
         }));
     }
     take_or_wait(broker, from, poll, PopReadTier::Memory, reader, permit)
+}
+
+/// Tries a poll of a group whose deliveries the broker schedules.
+async fn take_scheduled(
+    broker: Arc<Broker>,
+    from: Connection,
+    subscription: Arc<ScheduledSubscription>,
+    poll: PendingPop,
+    mut permit: ReadPermit,
+) -> CompletionResult<PopResult> {
+    let PopRequest { group, topic, pop, .. } = &poll.request;
+    let keys_wait_until = check_predecessor(&broker, group, topic, || true).err();
+    if let Some(options) = pop {
+        let in_flight = subscription.lock().scheduler.in_flight() as usize;
+        if let Some(limit) = broker.delivery.pops.reached_group_limit(in_flight) {
+            return without_messages(&*broker.clock, &poll, limit_reached(limit));
+        }
+        let options = &PopOptions { max_messages: permit.messages(), ..options.clone() };
+        let takes_keys = keys_wait_until.is_none();
+        let pop =
+            ScheduledPop { broker: &broker, subscription: &subscription, request: &poll.request, options, takes_keys };
+        let popped = pop.take().await?;
+        if popped.messages > 0 {
+            permit.consume(popped.messages);
+            return Ok(Completion::appended(&broker.log, popped.waits_for, popped));
+        }
+    } else if has_message(&broker, &poll.request, poll.filter.as_ref(), None) {
+        return without_messages(&*broker.clock, &poll, PopStatus::Found);
+    }
+    let Some(until) = poll.until.filter(|until| *until > Instant::now()) else {
+        return without_messages(&*broker.clock, &poll, PopStatus::Empty);
+    };
+    match hold(&broker, &from, poll, until.min(keys_wait_until.unwrap_or(until))) {
+        ControlFlow::Break(outcome) => outcome,
+        ControlFlow::Continue(poll) => Ok(again(broker, from, poll)),
+    }
+}
+
+/// Tries a poll once more, after other tasks have had their turn.
+fn again(broker: Arc<Broker>, from: Connection, poll: PendingPop) -> Completion<PopResult> {
+    Completion::from_future(async move {
+        tokio::task::yield_now().await;
+        resume(&broker, &from, poll)
+    })
+}
+
+/// Returns true if a pop may find a message.
+fn has_message(
+    broker: &Broker,
+    request: &PopRequest,
+    filter: Option<&Arc<MessageSelector>>,
+    conflict: Option<&FilterConflict>,
+) -> bool {
+    let PopRequest { group, topic, .. } = request;
+    match (scheduled_pop::subscription(broker, request), filter) {
+        (Some(subscription), Some(filter)) => scheduled_pop::has_message(
+            broker,
+            &subscription,
+            filter,
+            check_predecessor(broker, group, topic, || true).is_ok(),
+        ),
+        _ => pop_scan::has_message(broker, request, conflict),
+    }
 }
 
 /// Continues a pop whose read of one queue is pending. If that is slow or fails, the other queues are still served.
@@ -398,6 +524,10 @@ fn take_or_wait(
     mut permit: ReadPermit,
 ) -> CompletionResult<PopResult> {
     loop {
+        // Another member may have asked for a scheduler meanwhile.
+        if scheduled_pop::subscription(broker, &poll.request).is_some() {
+            return Ok(again(broker.clone(), from.clone(), poll));
+        }
         if let Some(outcome) = attempt(broker, &poll, source, &mut reader, &mut permit) {
             return outcome;
         }
@@ -439,7 +569,7 @@ fn hold(
     };
     let conflict = filter_conflict(broker, &request, filter.as_ref());
     if !is_throttled
-        && (conflict.is_some() != had_conflict || pop_scan::has_message(broker, &request, conflict.as_ref()))
+        && (conflict.is_some() != had_conflict || has_message(broker, &request, filter.as_ref(), conflict.as_ref()))
         && let Some(held) = broker.peers.held.pops.take(&request, id)
     {
         return ControlFlow::Continue(*held.poll);

@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 use super::ReceivedMessage;
 use super::pull_rules::lower;
 use super::read_rules::{self, is_far_behind, transfer_limits};
-use crate::broker::{Broker, Log, LogRead, MetadataTables, QueueRead, QueueReader};
+use crate::broker::{Broker, LogRead, QueueRead, QueueReader};
 use crate::delivery::pop::{DeliveryCounts, GroupQueue, PopState};
 use crate::error::BrokerError;
 use crate::limits::MAX_POP_BYTES;
@@ -41,8 +41,8 @@ pub(crate) struct PopResult {
     pub(crate) rest: u64,
     /// How often the messages of each queue were delivered before. It is empty unless the pop is orderly.
     pub(crate) delivery_counts: BTreeMap<(PopTopicKind, QueueId), DeliveryCounts>,
-    /// The messages of lite topics. They are decoded already, so they have no shares and slices.
-    pub(super) lite_messages: Vec<ReceivedMessage>,
+    /// The messages of lite topics and of schedulers. They are decoded already, so they have no shares and slices.
+    pub(super) decoded: Vec<ReceivedMessage>,
     /// The log offset that must be durable before the client gets the messages.
     pub(super) waits_for: Option<LogOffset>,
     pub(super) messages: usize,
@@ -70,7 +70,7 @@ impl PopResult {
             bytes: 0,
             rest: 0,
             delivery_counts: BTreeMap::new(),
-            lite_messages: Vec::new(),
+            decoded: Vec::new(),
             waits_for: None,
             messages: 0,
         }
@@ -91,7 +91,7 @@ pub(super) fn take(
     let retries_first = fastrand::u8(0..100) < broker.delivery.pops.config.retry_first_percent;
     let mut failure = None;
     let conflict = broker.peers.clients.filter_conflict(&request.group, &request.topic, &options.selector);
-    for (mark, group_queue) in group_queues(&broker.metadata, &broker.delivery.pops, request, retries_first) {
+    for (mark, group_queue) in group_queues(broker, request, retries_first) {
         let scan = QueueScan {
             broker,
             request,
@@ -121,14 +121,10 @@ pub(super) fn take(
 }
 
 /// Returns true if a pop might read messages that are on disk only.
-pub(super) fn may_read_disk(
-    log: &Log,
-    metadata: &MetadataTables,
-    pops: &PopState,
-    request: &PopRequest,
-    options: &PopOptions,
-) -> Result<bool, ReadError> {
-    for (_, GroupQueue { topic, group, queue_id }) in group_queues(metadata, pops, request, false) {
+pub(super) fn may_read_disk(broker: &Broker, request: &PopRequest, options: &PopOptions) -> Result<bool, ReadError> {
+    let Broker { log, metadata, delivery, .. } = broker;
+    let pops = &delivery.pops;
+    for (_, GroupQueue { topic, group, queue_id }) in group_queues(broker, request, false) {
         let group_queue = GroupQueue { topic, group, queue_id };
         let Some(position) = pops.position(&group_queue, &metadata.offsets) else { continue };
         if !log.store.are_entries_verified(&group_queue.topic, queue_id, position, options.max_messages) {
@@ -153,7 +149,7 @@ pub(super) fn has_message(broker: &Broker, request: &PopRequest, conflict: Optio
         let is_stopped = conflict.is_some_and(|conflict| conflict.has_stopped_at(topic, *queue_id, position));
         Some(!is_stopped && log.store.queue_bounds(topic, *queue_id).max > position)
     };
-    group_queues(metadata, pops, request, false).iter().any(|(_, group_queue)| waits(group_queue) == Some(true))
+    group_queues(broker, request, false).iter().any(|(_, group_queue)| waits(group_queue) == Some(true))
 }
 
 /// Returns where a pop would read those of its queues that are open and have an offset. A notification reads none.
@@ -166,7 +162,7 @@ pub(super) fn positions(broker: &Broker, request: &PopRequest) -> Vec<(GroupQueu
         let from = open_position(&metadata.offsets, &delivery.pops, &**clock, request, &group_queue)??;
         Some((group_queue, from))
     };
-    group_queues(metadata, &delivery.pops, request, false).into_iter().filter_map(position).collect()
+    group_queues(broker, request, false).into_iter().filter_map(position).collect()
 }
 
 /// Returns the messages that the next pop would see, without taking them.
@@ -182,7 +178,7 @@ pub(super) fn peek(
     let mut bytes = 0;
     let mut messages = 0;
     let mut rest = 0;
-    for (_, group_queue) in group_queues(metadata, pops, request, false) {
+    for (_, group_queue) in group_queues(broker, request, false) {
         let bounds = log.queue_bounds(&group_queue.topic, group_queue.queue_id)?;
         let from = pops.position(&group_queue, &metadata.offsets).unwrap_or(bounds.min).clamp(bounds.min, bounds.max);
         rest += bounds.max.0 - from.0;
@@ -209,12 +205,8 @@ pub(super) fn peek(
 
 /// Returns the queues of a pop in the order in which it reads them. It begins at a random queue. In a topic with
 /// priorities it begins at the last queue, which has the highest priority, and retries always come last.
-fn group_queues(
-    metadata: &MetadataTables,
-    pops: &PopState,
-    request: &PopRequest,
-    retries_first: bool,
-) -> Vec<(PopTopicKind, GroupQueue)> {
+fn group_queues(broker: &Broker, request: &PopRequest, retries_first: bool) -> Vec<(PopTopicKind, GroupQueue)> {
+    let metadata = &broker.metadata;
     let all_queues = |mark: PopTopicKind, config: &TopicConfig| {
         let queues = config.read_queue_nums.max(1);
         let first = if has_priorities(config) { 0 } else { fastrand::u32(0..queues) };
@@ -236,22 +228,11 @@ fn group_queues(
         (None, None) => Vec::new(),
     };
     // An orderly pop makes no retries, but its group may have earlier ones, and resent dead letters.
-    let marks: &[PopTopicKind] = match &pops.config {
-        config if config.retry_topic_v2 && !config.read_retry_topic_v1 => &[PopTopicKind::RetryV2],
-        // An earlier start or master may have written the other kind.
-        _ => &[PopTopicKind::RetryV2, PopTopicKind::RetryV1],
-    };
     let retry = |mark: &PopTopicKind| {
         let config = metadata.topics.get(&mark.topic(&request.topic, &request.group))?;
-        let name = &config.topic_name;
-        // A V1 name may fit several groups. It has retries of this one if V2 is off, or was off while the group read it.
-        let has_own_retries =
-            || !pops.config.retry_topic_v2 || metadata.offsets.get(&request.group, name, QueueId(0)).is_some();
-        let is_foreign = metadata.is_retry_topic_of_other_group(name, &request.group)
-            && (pops.config.isolates_groups || !has_own_retries());
-        (!is_foreign).then(|| all_queues(*mark, &config))
+        broker.pops_read(*mark, &request.group, &config.topic_name).then(|| all_queues(*mark, &config))
     };
-    let retries: Vec<_> = marks.iter().filter_map(retry).flatten().collect();
+    let retries: Vec<_> = [PopTopicKind::RetryV2, PopTopicKind::RetryV1].iter().filter_map(retry).flatten().collect();
     if retries_first { [retries, own].concat() } else { [own, retries].concat() }
 }
 
@@ -348,7 +329,7 @@ impl QueueScan<'_> {
         ) {
             None => return Ok(()),
             Some(Some(known)) => known,
-            Some(None) => match self.init_offset(reader)? {
+            Some(None) => match init_offset(broker, group_queue, self.options.from_last, reader)? {
                 Some(start) => start,
                 None => return Ok(()),
             },
@@ -416,36 +397,6 @@ impl QueueScan<'_> {
             &self.broker.log,
             QueueRead { topic, queue: *queue_id, from, limits, selector, conflict: self.conflict, hook },
         )
-    }
-
-    /// Sets the group's start in this queue. The first pop decides it permanently. `None`: its search is pending.
-    fn init_offset(&self, reader: &mut QueueReader) -> Result<Option<QueueOffset>, BrokerError> {
-        let Self { broker, group_queue, .. } = *self;
-        let GroupQueue { topic, group, queue_id } = group_queue;
-        let log = &broker.log;
-        if let Some(start) = broker.metadata.groups.start_of(group) {
-            let search = read_rules::start_offset(log, start, topic, *queue_id)?;
-            if let LogRead::Local(offset) = search {
-                return read_rules::begin(&broker.metadata.offsets, group, topic, *queue_id, offset).map(Some);
-            }
-            reader.seek(log, topic, *queue_id, begin_later(Arc::downgrade(broker), group_queue.clone(), search));
-            return Ok(None);
-        }
-        let end = log.store.queue_bounds(topic, *queue_id).max;
-        let in_memory = || {
-            Ok::<_, BrokerError>(
-                broker.delivery.pops.config.start_of_young_queues
-                    && read_rules::young_queue_start(log, topic, *queue_id)?.is_some(),
-            )
-        };
-        let start = if !self.options.from_last || self.mark != PopTopicKind::Normal || in_memory()? {
-            log.queue_bounds(topic, *queue_id)?.min
-        } else {
-            QueueOffset(end.0.saturating_sub(1)).max(log.first_local_offset(topic, *queue_id))
-        };
-        broker.metadata.offsets.admit(group, topic, *queue_id)?;
-        broker.metadata.offsets.commit(group, topic, *queue_id, start, end.max(start));
-        Ok(Some(start))
     }
 
     fn deliver(
@@ -566,6 +517,40 @@ impl QueueScan<'_> {
         }
         Ok(out.into())
     }
+}
+
+/// Sets the group's start in a queue. The first pop decides it permanently. `None`: its search is pending.
+pub(super) fn init_offset(
+    broker: &Arc<Broker>,
+    group_queue: &GroupQueue,
+    from_last: bool,
+    reader: &mut QueueReader,
+) -> Result<Option<QueueOffset>, BrokerError> {
+    let GroupQueue { topic, group, queue_id } = group_queue;
+    let log = &broker.log;
+    if let Some(start) = broker.metadata.groups.start_of(group) {
+        let search = read_rules::start_offset(log, start, topic, *queue_id)?;
+        if let LogRead::Local(offset) = search {
+            return read_rules::begin(&broker.metadata.offsets, group, topic, *queue_id, offset).map(Some);
+        }
+        reader.seek(log, topic, *queue_id, begin_later(Arc::downgrade(broker), group_queue.clone(), search));
+        return Ok(None);
+    }
+    let end = log.store.queue_bounds(topic, *queue_id).max;
+    let in_memory = || {
+        Ok::<_, BrokerError>(
+            broker.delivery.pops.config.start_of_young_queues
+                && read_rules::young_queue_start(log, topic, *queue_id)?.is_some(),
+        )
+    };
+    let start = if !from_last || PopTopicKind::from_topic(topic) != PopTopicKind::Normal || in_memory()? {
+        log.queue_bounds(topic, *queue_id)?.min
+    } else {
+        QueueOffset(end.0.saturating_sub(1)).max(log.first_local_offset(topic, *queue_id))
+    };
+    broker.metadata.offsets.admit(group, topic, *queue_id)?;
+    broker.metadata.offsets.commit(group, topic, *queue_id, start, end.max(start));
+    Ok(Some(start))
 }
 
 /// Sets a group's start in a queue once it is found. The search may outlive its pop, and must not keep the broker.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mq_protocol::pop::{PopTopicKind, ReceiptHandle};
+use mq_protocol::pop::{PopTopicKind, ReceiptHandle, SCHEDULED};
 use mq_protocol::record::{RecordError, StoredMessage};
 use mq_protocol::{ByteString, Bytes};
 use tracing::{debug, error};
@@ -79,7 +79,11 @@ impl ReceivedBatch {
     /// Returns the index of the first message that has used up its attempts.
     fn first_exhausted(&self) -> Option<usize> {
         let group = self.service.broker.metadata.groups.get(&self.messages.first()?.receipt.group)?;
-        self.messages.iter().position(|message| message.failed_attempts > retry_limit(None, &group))
+        // A scheduler makes its own dead letters.
+        let is_exhausted = |message: &ReceivedMessage| {
+            message.failed_attempts > retry_limit(None, &group) && message.receipt.handle.revive_qid != SCHEDULED
+        };
+        self.messages.iter().position(is_exhausted)
     }
 
     /// Adds the messages of a pop. A damaged one is left out, and expires like any message that is not acknowledged.
@@ -87,7 +91,7 @@ impl ReceivedBatch {
         if let PopStatus::Rejected(error) = popped.status {
             return Err(error);
         }
-        self.messages = popped.lite_messages;
+        self.messages = popped.decoded;
         self.messages.reserve(popped.shares.iter().map(|share| share.offsets.len()).sum());
         let shares = popped.shares.iter().flat_map(|share| share.offsets.iter().map(move |offset| (share, *offset)));
         for ((share, offset), decoded) in shares.zip(popped.slices.iter().flat_map(decode_each)) {

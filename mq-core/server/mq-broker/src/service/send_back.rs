@@ -14,14 +14,12 @@ use mq_protocol::topic;
 use super::access::with_authorized_message;
 use super::append::{append_delivery, writable_topic};
 use super::{Completion, CompletionResult, Operation, PendingResult, Service};
+use crate::broker::retry_rules::FIRST_RETRY_LEVEL;
 use crate::broker::{Broker, Target};
 use crate::config::delay_levels::queue_of;
 use crate::delivery::placement::readable_queue;
 use crate::delivery::timers::{self, DeliveryTime};
 use crate::peers::connection::Connection;
-
-/// The level of the first retry: 10 s.
-const FIRST_RETRY_LEVEL: u32 = 3;
 
 /// A consumer's report that it has failed to process a pulled message.
 pub(crate) struct SendBackRequest {

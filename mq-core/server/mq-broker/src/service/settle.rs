@@ -1,7 +1,7 @@
 //! Settles popped messages: acknowledges them, changes when they come again, or makes them dead letters.
 //!
-//! `receipts.rs` and `lite.rs` say what that means for a queue and for a lite topic. A pulled message has no receipt,
-//! so its consumer commits an offset, and reports a failure to `send_back.rs`.
+//! `receipts.rs`, `scheduled_receipts.rs` and `lite.rs` say what that means for a queue, a scheduler and a lite topic. A
+//! pulled message has no receipt, so its consumer commits an offset, and reports a failure to `send_back.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,15 @@ use super::completion::{after_read, ready};
 use super::lite::LiteReceipt;
 use super::pop::admit_invisible_time;
 use super::receipts::QueueReceipt;
+use super::scheduled_receipts::{self, is_scheduled};
 use super::{AppendBatch, Completion, CompletionResult, Operation, PendingResult, PopReceipt, Service};
 use crate::broker::{Broker, LogRead};
 use crate::error::BrokerError;
 use crate::limits::MAX_RECEIPTS;
 use crate::peers::connection::Connection;
+
+/// How long a message is hidden between the report of its permanent error and its move to the dead letters.
+const PERMANENT_FAILURE_TIME: Duration = Duration::from_secs(30);
 
 /// What a consumer does with a popped message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +36,15 @@ pub enum Settlement {
     /// Changes the visibility, and reports the error of the message's handler. A lite topic does not keep the error.
     Failure {
         change: VisibilityChange,
+        error: String,
+    },
+    /// Uses an attempt, and has a scheduler choose the time. Without one, the message comes again after `fallback`.
+    RetryByPolicy {
+        fallback: Duration,
+        error: String,
+    },
+    /// Makes the message a dead letter with this error.
+    PermanentFailure {
         error: String,
     },
     /// Does nothing if the message is no longer in flight, so a repeated request makes no second copy.
@@ -64,23 +77,58 @@ impl Service {
     ) -> PendingResult<'_, Vec<SettleResult>> {
         let operation = match settlement {
             Settlement::Ack => Operation::Ack,
-            Settlement::ChangeVisibility(_) | Settlement::Failure { .. } => Operation::ChangeInvisibleTime,
-            Settlement::DeadLetter => Operation::SendBack,
+            Settlement::ChangeVisibility(_) | Settlement::Failure { .. } | Settlement::RetryByPolicy { .. } => {
+                Operation::ChangeInvisibleTime
+            }
+            Settlement::PermanentFailure { .. } | Settlement::DeadLetter => Operation::SendBack,
         };
         let admission = self.begin(from, operation, receipts.iter().map(PopReceipt::target));
         admission.run(|broker| {
             check_count(&receipts)?;
-            match settlement {
-                Settlement::Ack => ack_all(broker, from, receipts),
-                Settlement::ChangeVisibility(change) => Ok(change_all(broker, &receipts, change, None)),
-                Settlement::Failure { mut change, error } => {
-                    if let Some(hook) = broker.peers.delivery_hook.get() {
-                        change.invisible_time = hook.retry_delay(change.invisible_time);
-                    }
-                    let error = Properties::one_line(&error, MAX_ERROR_BYTES);
-                    Ok(change_all(broker, &receipts, change, Some(error.as_str())))
-                }
-                Settlement::DeadLetter => Ok(Completion::from_future(move_all(self.clone(), from.clone(), receipts))),
+            let kinds: Vec<bool> = receipts.iter().map(is_scheduled).collect();
+            let (scheduled, others): (Vec<_>, Vec<_>) = receipts.into_iter().partition(is_scheduled);
+            let (results, end) = scheduled_receipts::settle(broker, &scheduled, &settlement)?;
+            if others.is_empty() {
+                return Ok(Completion::appended(&broker.log, end, results));
+            }
+            self.settle_unscheduled(from, others, settlement)?.and_then(move |others| {
+                let (mut scheduled, mut others) = (results.into_iter(), others.into_iter());
+                Ok(kinds.into_iter().filter_map(|kind| if kind { scheduled.next() } else { others.next() }).collect())
+            })
+        })
+    }
+
+    fn settle_unscheduled(
+        &self,
+        from: &Connection,
+        receipts: Vec<PopReceipt>,
+        settlement: Settlement,
+    ) -> CompletionResult<Vec<SettleResult>> {
+        let broker = &self.broker;
+        let fail = |invisible_time, is_suspended, error: &str| {
+            let change = VisibilityChange { invisible_time: broker.hooked_delay(invisible_time), is_suspended };
+            let error = Properties::one_line(error, MAX_ERROR_BYTES);
+            change_all(broker, &receipts, change, Some(error.as_str()).filter(|error| !error.is_empty()))
+        };
+        Ok(match settlement {
+            Settlement::Ack => return ack_all(broker, from, receipts),
+            Settlement::ChangeVisibility(change) => change_all(broker, &receipts, change, None),
+            Settlement::Failure { change, error } => fail(change.invisible_time, change.is_suspended, &error),
+            Settlement::RetryByPolicy { fallback, error } => fail(fallback, false, &error),
+            Settlement::PermanentFailure { error } => {
+                let reported = fail(PERMANENT_FAILURE_TIME, false, &error);
+                let (service, from) = (self.clone(), from.clone());
+                Completion::from_future(async move {
+                    let handles = service.complete(Ok(reported)).await?;
+                    let renewed = receipts
+                        .into_iter()
+                        .zip(handles)
+                        .map(|(receipt, handle)| Ok(PopReceipt { handle: handle?, ..receipt }));
+                    move_all(service, from, renewed.collect()).await
+                })
+            }
+            Settlement::DeadLetter => {
+                Completion::from_future(move_all(self.clone(), from.clone(), receipts.into_iter().map(Ok).collect()))
             }
         })
     }
@@ -128,6 +176,10 @@ impl Service {
     ) -> SettleResult {
         // Like an acknowledgement, this ends what has begun, so it goes on without enough replicas.
         self.admit(from, Operation::Ack, [receipt.target()])?;
+        if is_scheduled(receipt) {
+            let settlement = Settlement::ChangeVisibility(change);
+            return scheduled_receipts::settle(&self.broker, std::slice::from_ref(receipt), &settlement)?.0.remove(0);
+        }
         let (handle, _) = VerifiedReceipt::new(&self.broker, receipt)?.change(change, None)?;
         Ok(handle)
     }
@@ -194,12 +246,16 @@ fn change_all(
 async fn move_all(
     service: Service,
     from: Connection,
-    receipts: Vec<PopReceipt>,
+    receipts: Vec<Result<PopReceipt, BrokerError>>,
 ) -> CompletionResult<Vec<SettleResult>> {
     let mut results = Vec::with_capacity(receipts.len());
     for receipt in receipts {
-        let moved = service.move_to_dead_letters(&from, Some(from.clone()), &receipt).await;
-        results.push(moved.map(|()| receipt.handle));
+        results.push(match receipt {
+            Ok(receipt) => {
+                service.move_to_dead_letters(&from, Some(from.clone()), &receipt).await.map(|()| receipt.handle)
+            }
+            Err(error) => Err(error),
+        });
     }
     ready(results)
 }

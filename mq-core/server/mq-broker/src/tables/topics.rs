@@ -349,6 +349,17 @@ impl TopicTable {
         }
     }
 
+    /// Gives such a topic at least this many queues.
+    pub(crate) fn grow_pop_retry(&self, topic: &str, queues: u32, now: UnixMillis) -> Result<(), TopicError> {
+        self.change(|topics| {
+            let new = || TopicConfig::new(topic, 0, perm::READ_WRITE);
+            let known = topics.by_name.get(topic).map_or_else(new, |known| TopicConfig::clone(known));
+            let queues = queues.max(known.read_queue_nums);
+            topics.put(vec![Arc::new(TopicConfig { read_queue_nums: queues, write_queue_nums: queues, ..known })], now)
+        })?;
+        Ok(())
+    }
+
     fn internal(&self, topic: String, queues: u32, now: UnixMillis) -> Result<Arc<TopicConfig>, TopicError> {
         match self.get(&topic) {
             Some(known) => Ok(known),

@@ -27,6 +27,7 @@ use crate::harness::{BrokerEnv, Client, PullBuilder, START, SendBuilder, TestBro
 use crate::lite::{ADD, GROUP, LiteClient};
 use crate::pop::call_ok;
 use crate::retries::back;
+use crate::scheduled::{Member, NOTHING, bodies};
 use crate::timers::{delivered, recall};
 use crate::topics_and_groups::{create, group};
 use crate::users::command;
@@ -636,6 +637,41 @@ async fn ordered_group_that_starts_after_the_move_reads_the_old_broker_first() {
     assert_eq!(b.read_in_order("new", "T").await, None);
     assert_eq!(a.read_in_order("new", "T").await, Some(1));
     assert_eq!(eventually("the new group continues", async || b.read_in_order("new", "T").await).await, 2);
+}
+
+#[tokio::test]
+async fn keys_move_only_once_their_failed_messages_are_finished() {
+    let (_name_server, mut a, mut b) = cluster().await;
+    let member = Member::connect(&a.broker.node).await;
+    member.send("a1 x1").await;
+    for message in member.expect(&["a1", "x1"]).await {
+        member.fail(&message).await;
+    }
+    call_ok(&mut a.client, drain_to("b")).await;
+    a.wait_for(|report| report.count(RemainderKind::InFlight) == 2 && report.waiting_for.is_some()).await;
+    // The master checks twice a second.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(!b.owns_keys().await);
+    a.env.clock.advance(Duration::from_secs(11));
+    member.ack(&member.expect(&["a1", "x1"]).await[..1]).await;
+    eventually("the keys move", async || b.owns_keys().await).await;
+}
+
+#[tokio::test]
+async fn successor_holds_back_only_the_messages_with_a_key() {
+    let (name_server, mut a, mut b) = cluster().await;
+    call_ok(&mut a.client, drain_to("b")).await;
+    eventually("the keys move", async || b.owns_keys().await).await;
+    a.client.post(SendBuilder::to("T").command().oneway()).await;
+    a.wait_for(|report| report.count(RemainderKind::Lag) == 1).await;
+    // A new start knows of no group that has finished the old broker.
+    let b = b.crash(&name_server).await;
+    let member = Member::connect(&b.broker.node).await;
+    member.send("a1 x1").await;
+    member.expect(&["x1"]).await;
+    assert_eq!(bodies(&member.receive().await), NOTHING);
+    a.consume_all().await;
+    member.expect(&["a1"]).await;
 }
 
 const TOPICS: [&str; 2] = ["T", "U"];

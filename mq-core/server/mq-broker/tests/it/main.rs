@@ -49,6 +49,7 @@ mod restrictions;
 mod retention;
 mod retries;
 mod rewinds;
+mod scheduled;
 mod sends;
 mod service;
 mod settings;

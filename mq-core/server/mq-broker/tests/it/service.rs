@@ -51,6 +51,7 @@ fn receive_request(wait: Duration) -> ReceiveRequest {
         attempt_id: None,
         from_first: false,
         is_orderly: false,
+        orders_by_key: false,
     }
 }
 

@@ -143,6 +143,7 @@ pub(crate) fn read_request(
         attempt_id: attempt_id.map(Into::into),
         from_first: has_header(metadata::CONSUME_FROM, "first"),
         is_orderly: has_header(metadata::CONSUME_ORDER, "true"),
+        orders_by_key: has_header(metadata::CONSUME_ORDER, "key"),
     })
 }
 

@@ -12,7 +12,7 @@ use mq_protocol::ByteString;
 use mq_protocol::pop::ReceiptHandle;
 
 use super::receive::invisible_time;
-use crate::call::Call;
+use crate::call::{Call, HandlerOutcome};
 use crate::in_flight::InFlightMessage;
 use crate::rejection::{Rejection, ok_status};
 use crate::resource::{group_name, topic_name};
@@ -50,8 +50,10 @@ pub(crate) async fn change_invisible_duration(
     let source = MessageSource::new(request.group.as_ref(), request.topic.as_ref())?;
     let invisible_time = invisible_time(request.invisible_duration, Duration::ZERO)?;
     let change = VisibilityChange { invisible_time, is_suspended: request.suspend() };
-    let settlement = match call.handler_error.as_deref() {
-        Some(error) => Settlement::Failure { change, error: error.to_owned() },
+    let settlement = match call.report.as_deref().map(|report| (report.outcome, report.error.clone())) {
+        Some((HandlerOutcome::AsRequested, error)) => Settlement::Failure { change, error },
+        Some((HandlerOutcome::Failed, error)) => Settlement::RetryByPolicy { fallback: invisible_time, error },
+        Some((HandlerOutcome::Permanent, error)) => Settlement::PermanentFailure { error },
         None => Settlement::ChangeVisibility(change),
     };
     let handle = source.settle_one(call, &request.receipt_handle, settlement).await?;

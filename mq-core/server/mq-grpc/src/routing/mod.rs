@@ -41,7 +41,7 @@ pub(crate) const ROUTED_KEY: &str = "x-checkback-routed";
 /// The metadata that makes a routed receive wait for a message without taking it.
 pub(crate) const NOTIFY_KEY: &str = "x-checkback-notify";
 /// The client's metadata that the owner needs.
-const COPIED_KEYS: [&str; 10] = [
+const COPIED_KEYS: [&str; 11] = [
     metadata::AUTHORIZATION,
     metadata::DATE_TIME,
     metadata::CLIENT_ID,
@@ -52,6 +52,7 @@ const COPIED_KEYS: [&str; 10] = [
     metadata::TOPIC,
     metadata::TAGS,
     metadata::HANDLER_ERROR,
+    metadata::OUTCOME,
 ];
 /// The time limit of a call whose client has set no earlier deadline. It exceeds the longest poll.
 const MAX_CALL_TIME: Duration = Duration::from_secs(60);

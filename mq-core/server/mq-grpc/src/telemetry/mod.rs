@@ -174,7 +174,7 @@ impl TelemetryStream {
             session: broker.session(&self.caller)?,
             deadline: None,
             subscription: None,
-            handler_error: None,
+            report: None,
         };
         let mut registration = StreamRegistration::new(call.session.clone());
         call.service().repeat_missed_checks(call.connection());

@@ -317,6 +317,7 @@ impl Member {
             attempt_id: None,
             from_first: false,
             is_orderly: false,
+            orders_by_key: false,
         };
         let mut batch = self.service.receive(&self.connection, &request).await.unwrap();
         let messages = batch.messages().to_vec();

@@ -222,7 +222,18 @@ impl<'b> RemainderCounter<'b> {
         for group in groups {
             match broker.lite_binding(group, topic) {
                 Some(settings) => lite_groups.push((group.as_str(), settings.is_wildcard)),
-                None => self.add(RemainderKind::Lag, topic, group, self.unread(topic, group)?),
+                None => {
+                    self.add(RemainderKind::Lag, topic, group, self.unread(topic, group)?);
+                    if self.applies_filters {
+                        // The report counts them elsewhere: as messages in flight, retries and dead letters.
+                        self.add(
+                            RemainderKind::InFlight,
+                            topic,
+                            group,
+                            broker.unfinished_with_keys(group, topic, self.end)?,
+                        );
+                    }
+                }
             }
         }
         // An ordinary group reads all messages of its topic.
@@ -276,7 +287,7 @@ impl<'b> RemainderCounter<'b> {
 
     fn add_in_flight(&mut self, topic: &str, group: &str) {
         let broker = self.broker;
-        let popped = broker.read_queues(topic).map(|queue| broker.popped_before_offset(group, topic, queue)).sum();
+        let popped = broker.read_queues(topic).map(|queue| broker.unfinished_before_offset(group, topic, queue)).sum();
         self.add(RemainderKind::InFlight, topic, group, popped);
     }
 

@@ -35,6 +35,20 @@ impl RangeRead {
         Self { topic: topic.to_owned(), queue, ranges: vec![range], max_messages }
     }
 
+    /// Like [`Self::run`], for a few messages. It reads them in place if they are in memory.
+    pub(crate) async fn run_short(self, broker: &Arc<Broker>) -> Result<MessageBatch, BrokerError> {
+        let log = &broker.log;
+        if self
+            .ranges
+            .first()
+            .is_some_and(|first| log.is_in_memory(&self.topic, self.queue, first.start, self.max_messages))
+            && let Some(batch) = self.attempt(log, &mut QueueReader::default())?
+        {
+            return Ok(batch);
+        }
+        self.run(broker).await
+    }
+
     /// Reads on the blocking pool. No thread waits for a pending read.
     pub(crate) async fn run(self, broker: &Arc<Broker>) -> Result<MessageBatch, BrokerError> {
         let read = Arc::new(self);

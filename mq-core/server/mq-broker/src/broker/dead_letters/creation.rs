@@ -42,6 +42,7 @@ impl Broker {
         let origin_id = properties.get(name::ORIGIN_MESSAGE_ID).cloned().unwrap_or_default();
         properties.remove(name::DELAY);
         properties.remove(name::NEXT_TRY_MS);
+        properties.remove(name::WAITING_FROM);
         properties.set(name::RETRY_TOPIC, origin);
         properties.set(name::DLQ_ORIGIN_TOPIC, origin);
         properties.set(name::DLQ_ORIGIN_MESSAGE_ID, origin_id);

@@ -49,6 +49,7 @@ pub(super) struct StateTable {
     pub(super) base: QueueOffset,
     committed_base: QueueOffset,
     pub(super) is_imported: bool,
+    changes: u64,
 }
 
 /// The dead letters of one group.
@@ -61,6 +62,7 @@ pub(crate) struct DeadLetterCount {
 
 impl StateTable {
     pub(super) fn apply(&mut self, record: &DeadLetterRecord) {
+        self.changes += 1;
         self.base = self.base.max(record.base);
         self.is_imported |= record.is_imported;
         if let Some(ClosedDeadLetters { group, queue, state, ranges }) = &record.closed {
@@ -141,6 +143,11 @@ impl DeadLetterStates {
             self.join_expired(log);
         }
         Ok(())
+    }
+
+    /// Returns a number that grows whenever a state may have changed.
+    pub(crate) fn changes(&self) -> u64 {
+        self.table.read().changes
     }
 
     /// Completes if a record was committed since the last call.

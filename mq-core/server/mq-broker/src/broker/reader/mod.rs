@@ -90,6 +90,13 @@ impl Log {
         offset < self.store.queue_bounds(topic, queue).min && offset >= self.known_bounds(topic, queue).min
     }
 
+    /// Returns true if a read of so many messages from this offset on is unlikely to wait for the disk.
+    pub(crate) fn is_in_memory(&self, topic: &str, queue: QueueId, from: QueueOffset, messages: usize) -> bool {
+        let store = &self.store;
+        store.are_entries_verified(topic, queue, from, messages)
+            && matches!(store.log_offset(topic, queue, from), Ok(Some(at)) if at >= self.cold_below().max(store.min_local()))
+    }
+
     /// Returns the first offset that is neither archived, carried nor expired.
     pub(crate) fn first_local_offset(&self, topic: &str, queue: QueueId) -> QueueOffset {
         self.store.queue_bounds(topic, queue).min.max(self.known_bounds(topic, queue).min)

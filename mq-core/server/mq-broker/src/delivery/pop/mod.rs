@@ -401,12 +401,17 @@ impl PopState {
     pub(crate) fn reached_limit(&self, group: &str) -> Option<InFlightLimitError> {
         let journal = self.journal.lock();
         let in_group = journal.engine.in_flight_of_group(group);
-        if in_group >= self.config.max_in_flight_of_group {
-            return Some(InFlightLimitError::Group { count: in_group, limit: self.config.max_in_flight_of_group });
+        if let Some(limit) = self.reached_group_limit(in_group) {
+            return Some(limit);
         }
         let count = journal.engine.in_flight_in_total();
         (count >= self.config.max_in_flight)
             .then_some(InFlightLimitError::Broker { count, limit: self.config.max_in_flight })
+    }
+
+    pub(crate) fn reached_group_limit(&self, count: usize) -> Option<InFlightLimitError> {
+        let limit = self.config.max_in_flight_of_group;
+        (count >= limit).then_some(InFlightLimitError::Group { count, limit })
     }
 
     pub(crate) fn save_orders(

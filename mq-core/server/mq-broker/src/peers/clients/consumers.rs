@@ -228,6 +228,11 @@ impl ConsumerGroup {
         subscriptions.max_by_key(|selector| selector.sub_version).cloned()
     }
 
+    /// Returns true if one member subscribes to all these topics.
+    pub(crate) fn has_member_with(&self, topics: [&str; 2]) -> bool {
+        self.members.values().any(|member| topics.iter().all(|topic| member.subscriptions.contains_key(*topic)))
+    }
+
     /// Returns the newest subscription to each topic of any member.
     pub(crate) fn subscriptions(&self) -> impl Iterator<Item = &Subscription> {
         let mut newest: HashMap<&str, &Subscription> = HashMap::new();

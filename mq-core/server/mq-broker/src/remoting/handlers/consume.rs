@@ -18,7 +18,7 @@ use mq_store::{PullLimits, PullStatus};
 use crate::error::{BrokerError, ErrorKind};
 use crate::limits::MAX_INVISIBLE;
 use crate::peers::connection::{Connection, PollResumeTarget};
-use crate::peers::held_pops::PopRequest;
+use crate::peers::held_pops::{KeyOrderSupport, PopRequest};
 use crate::remoting::reply::{HandlerResult, RequestHead, Response, ResponseResult, fields};
 use crate::service::{
     PopMode, PopResult, PopStatus, PullFilterRequest, PullOutcome, PullRequest, PullResult, ReceiveRequest, Service,
@@ -103,6 +103,7 @@ pub(crate) fn pop(service: &Service, from: &Connection, request: &Command) -> Ha
         attempt_id: header.attempt_id.as_deref().map(ByteString::from),
         from_first: header.init_mode == PopMessage::INIT_AT_FIRST,
         is_orderly: header.order.unwrap_or(false),
+        orders_by_key: false,
     };
     let mode =
         PopMode::Direct { queue_id: PopMessage::queue(header.queue_id), waiter: RequestHead::new(request).waiter() };
@@ -112,6 +113,7 @@ pub(crate) fn pop(service: &Service, from: &Connection, request: &Command) -> Ha
 pub(crate) fn notification(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     let header: Notification = request.header()?;
     let poll = PopRequest {
+        key_order: KeyOrderSupport::None,
         order: header.order.unwrap_or(false),
         attempt_id: header.attempt_id.as_deref().map(ByteString::from),
         ..PopRequest::new(&header.consumer_group, &header.topic, PopMessage::queue(header.queue_id))

@@ -217,7 +217,7 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     put(table, "authenticationMode", broker.authentication_mode());
     put(table, "commitLogDurableOffset", broker.log.store.durable());
     put(table, "commitLogCommittedOffset", broker.log.store.high_watermark());
-    put(table, "popInFlightMessages", broker.delivery.pops.in_flight_in_total());
+    put(table, "popInFlightMessages", broker.popped_in_total());
     put(table, "hasCarriedMessages", !broker.log.carried.is_empty());
     put(table, "fileReservedTime", broker.settings.live().file_reserved_time.as_secs() / 3600);
     if broker.log.archive.is_some() {

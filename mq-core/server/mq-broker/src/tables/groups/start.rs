@@ -8,6 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use mq_protocol::body::SubscriptionGroupConfig;
+use mq_protocol::delivery::{self, CONSUME_ORDER};
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::lite::LiteGroupSettings;
 use mq_protocol::retention::{self, KEEP_UNFINISHED};
@@ -29,8 +30,8 @@ pub(crate) enum GroupAttributeError {
     #[error("{0}: write +{0} to set a group's attribute and -{0} to remove it")]
     Unsigned(String),
     #[error(
-        "{0} is not an attribute of groups on this broker, which has {CONSUME_FROM}, {RATE}, {PAUSED}, {KEEP_UNFINISHED} and \
-         those of lite topics"
+        "{0} is not an attribute of groups on this broker, which has {CONSUME_FROM}, {RATE}, {PAUSED}, {CONSUME_ORDER}, \
+         {KEEP_UNFINISHED} and those of lite topics"
     )]
     Unknown(String),
     #[error("{CONSUME_FROM}={0}: first, last, or timestamp:<milliseconds since 1970> is expected")]
@@ -103,6 +104,7 @@ pub(crate) fn altered(
         };
         let check = LiteGroupSettings::check_attribute(key, value)
             .or_else(|| GroupThrottle::check_attribute(key, value))
+            .or_else(|| delivery::check_attribute(key, value))
             .or_else(|| retention::check_attribute(key, value));
         if key != CONSUME_FROM && check.is_none() {
             return Err(GroupAttributeError::Unknown(key.to_owned()));

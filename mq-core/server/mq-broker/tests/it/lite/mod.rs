@@ -109,6 +109,7 @@ impl LiteClient {
             attempt_id: attempt_id.map(Into::into),
             from_first: false,
             is_orderly: false,
+            orders_by_key: false,
         };
         self.service.receive(&self.connection, &request).await
     }

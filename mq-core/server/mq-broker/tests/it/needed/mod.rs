@@ -35,7 +35,7 @@ const FILE_BYTES: u64 = 64 << 10;
 const SETTINGS: &str = "mappedFileSizeCommitLog=65536\ncleanResourceInterval=86400000\nenablePropertyFilter=true\n\
     serverChannelMaxIdleTimeSeconds=0\nflushConsumerOffsetInterval=100\n";
 
-async fn start_on(env: &BrokerEnv) -> (TestBroker, Client) {
+pub(crate) async fn start_on(env: &BrokerEnv) -> (TestBroker, Client) {
     let broker = env.start_with(|config| assert_eq!(config.apply(SETTINGS).unwrap(), [])).await;
     let client = broker.connect().await;
     (broker, client)
@@ -98,7 +98,7 @@ async fn delete_files_below(client: &mut Client, end: LogOffset) {
 }
 
 /// Lets the retention pass, and waits until all present files are deleted.
-async fn outlive_files(client: &mut Client, clock: &ManualClock) {
+pub(crate) async fn outlive_files(client: &mut Client, clock: &ManualClock) {
     let end = close_files(client).await;
     clock.advance(RETENTION);
     delete_files_below(client, end).await;

@@ -10,7 +10,6 @@ use crate::background::disk_space::DiskSpace;
 use crate::background::metrics::{MetricFamily, MetricKind};
 use crate::broker::{AccessControl, Log};
 use crate::config::BrokerConfig;
-use crate::delivery::pop::PopState;
 use crate::stats::BrokerMetricInstruments;
 
 pub(super) fn transactions(coordinator: &Coordinator) -> Vec<MetricFamily> {
@@ -71,7 +70,7 @@ pub(super) fn access(access: &AccessControl) -> Vec<MetricFamily> {
 pub(super) fn storage(
     config: &BrokerConfig,
     log: &Log,
-    pops: &PopState,
+    popped: u64,
     instruments: &BrokerMetricInstruments,
 ) -> Vec<MetricFamily> {
     let store = &log.store;
@@ -93,11 +92,7 @@ pub(super) fn storage(
         syncs.with(Vec::new(), instruments.log_syncs.distribution()),
         gauge("checkback_requests_waiting_for_disk", "Requests whose responses wait for the disk", waiting as u64),
         gauge("checkback_blocking_requests", "Requests on the blocking pool", blocking_requests as u64),
-        gauge(
-            "checkback_popped_messages",
-            "Popped messages that are not acknowledged",
-            pops.in_flight_in_total() as u64,
-        ),
+        gauge("checkback_popped_messages", "Popped messages that are not acknowledged", popped),
     ];
     if let Ok(space) = DiskSpace::read(&config.store_root) {
         families.push(gauge("checkback_disk_free_bytes", "Free bytes of the store's file system", space.free_bytes));

@@ -42,7 +42,7 @@ pub(super) fn all(broker: &Broker) -> Vec<MetricFamily> {
     families.extend(extensions::storage(
         &broker.settings.config,
         &broker.log,
-        &broker.delivery.pops,
+        broker.popped_in_total(),
         &broker.metrics.instruments,
     ));
     families.extend(extensions::access(&broker.access));

@@ -10,15 +10,19 @@ use mq_protocol::message_id::offset_id;
 use mq_protocol::properties::name;
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic::dead_letter_topic;
+use mq_store::ReadError;
 
 use crate::broker::dead_letters::consumed_topic;
+use crate::broker::scheduling::ScheduledSubscription;
 use crate::broker::{Broker, LogRead, Target};
+use crate::delivery::scheduler::Place;
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 use crate::service::append::append_delivery;
 use crate::service::completion::after_read;
 use crate::service::operators::reset;
 use crate::service::{Completion, CompletionResult, Operation, PendingResult, Service};
+use crate::tables::audit::AuditEntry;
 
 impl Service {
     /// Makes a group's next message of a queue a dead letter, and moves the group behind it.
@@ -28,7 +32,7 @@ impl Service {
             self.begin(from, Operation::SkipMessage, [Target::GroupAndTopic(&request.group, &request.topic)]);
         admission.run_blocking(move |broker| {
             check_next(broker, &request)?;
-            let read = match broker.log.message_in_queue(&request.topic, request.queue, request.offset) {
+            let read = match read_message(broker, &request) {
                 Err(error) if error.is_damage() => LogRead::Local(None),
                 read => read?,
             };
@@ -52,6 +56,9 @@ fn check_next(broker: &Broker, request: &SkipRequest) -> Result<(), BrokerError>
     if !broker.topics_of(group).contains(topic) && broker.peers.clients.subscription(group, topic).is_none() {
         return reject(format!("group {group} does not read {topic}"));
     }
+    if scheduled_entry(broker, request).is_some() {
+        return Ok(());
+    }
     let backlog = broker.backlog(group, topic, *queue);
     if backlog.next != *offset || backlog.next >= backlog.end {
         return reject(format!(
@@ -63,12 +70,35 @@ fn check_next(broker: &Broker, request: &SkipRequest) -> Result<(), BrokerError>
     Ok(())
 }
 
+/// The original of a message that has waited behind its key may have expired.
+fn read_message(broker: &Broker, request: &SkipRequest) -> Result<LogRead<Option<StoredMessage>>, ReadError> {
+    if let Some((subscription, origin)) = scheduled_entry(broker, request) {
+        let state = subscription.lock();
+        let entry = state.scheduler.find(origin).and_then(|id| state.scheduler.get(id));
+        let Place { source, offset } = entry.map_or(origin, |entry| entry.place);
+        drop(state);
+        return broker.log.message_in_queue(subscription.topic_of(source.kind), source.queue, offset);
+    }
+    broker.log.message_in_queue(&request.topic, request.queue, request.offset)
+}
+
+/// A scheduler has read past such a message, so skipping it moves no offset.
+fn scheduled_entry(broker: &Broker, request: &SkipRequest) -> Option<(Arc<ScheduledSubscription>, Place)> {
+    let (subscription, source) = broker.scheduler_of(&request.group, &request.topic, request.queue)?;
+    let place = Place { source, offset: request.offset };
+    subscription.lock().scheduler.find(place)?;
+    Some((subscription, place))
+}
+
 /// `stored` is `None` if the message is gone or damaged, so that nothing is left to keep.
 fn skip(broker: &Arc<Broker>, by: &str, request: &SkipRequest, stored: Option<StoredMessage>) -> CompletionResult<()> {
     let SkipRequest { group, topic, queue, offset } = request;
     // Of two operators who skip one message, the second finds that the group has moved.
     let _one_at_a_time = broker.dead_letter_writer();
-    check_next(broker, request)?;
+    let scheduled = scheduled_entry(broker, request);
+    if scheduled.is_none() {
+        check_next(broker, request)?;
+    }
     let mut end = LogOffset::ZERO;
     // A group that reads its own dead letters would get the message again.
     if *topic != dead_letter_topic(group)
@@ -78,6 +108,16 @@ fn skip(broker: &Arc<Broker>, by: &str, request: &SkipRequest, stored: Option<St
         end = append_delivery(broker, None, 0, &[dead_letter(broker, group, stored)?], Some(at))?;
         // The offsets have a file of their own, which must not pass a dead letter that a crash can lose.
         broker.log.store.flush().map_err(|_| BrokerError::store_failed())?;
+    }
+    if let Some((subscription, place)) = scheduled {
+        let mut state = subscription.lock();
+        let changes = state.scheduler.find(place).map(|id| state.scheduler.skip(id)).unwrap_or_default();
+        let end = subscription.write(broker, &mut state, changes)?.unwrap_or(end);
+        subscription.wake(broker, &state);
+        drop(state);
+        broker
+            .audit_completed(by, &AuditEntry::new("skip", &format!("message {queue}:{offset} of {topic} for {group}")));
+        return Ok(Completion::appended(&broker.log, end, ()));
     }
     let header = ResetOffset {
         topic: topic.as_str().into(),
