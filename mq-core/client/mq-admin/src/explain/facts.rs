@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mq_client::{ReceivedMessage, TraceRecord};
-use mq_protocol::body::{InboxStatus, TxnDetails};
+use mq_protocol::body::{DeliveryWait, InboxStatus, TxnDetails};
 use mq_protocol::dead_letter::DeadLetterState;
 use mq_protocol::fingerprint::MessageContentHash;
 use mq_protocol::ids::UnixMillis;
@@ -159,6 +159,8 @@ pub(super) struct GroupFacts {
     pub(super) delivered_offset: u64,
     /// When it was popped, if it is not acknowledged yet, and when it is delivered again.
     pub(super) popped: Option<(UnixMillis, Option<UnixMillis>)>,
+    /// What it waits for, if the broker schedules the group's deliveries. It is then unfinished, whatever `committed` says.
+    pub(super) wait: Option<DeliveryWait>,
     /// True if its members pop, and the broker does not report what they acknowledged.
     pub(super) acks_unknown: bool,
     /// Copies of the message for further tries, in order.

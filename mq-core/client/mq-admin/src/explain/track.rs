@@ -1,6 +1,7 @@
 //! The track of one stored message: one word for each group that reads its topic.
 
 use mq_client::{ClientError, ReceivedMessage};
+use mq_protocol::body::DeliveryWait;
 use serde::Serialize;
 
 use super::collector;
@@ -46,7 +47,12 @@ impl Admin {
 }
 
 fn state(facts: &GroupFacts, offset: u64) -> TrackState {
-    if facts.is_dead() {
+    let unfinished = if facts.consumers > 0 { TrackState::Waiting } else { TrackState::NoConsumer };
+    if let Some(DeliveryWait::Retry { failed_attempts: 1.., .. }) = facts.wait {
+        TrackState::Retried
+    } else if facts.wait.is_some() {
+        unfinished
+    } else if facts.is_dead() {
         TrackState::DeadLetter
     } else if facts.retries.last().is_some_and(|retry| !matches!(retry.state, RetryState::Done)) {
         TrackState::Retried
@@ -54,9 +60,30 @@ fn state(facts: &GroupFacts, offset: u64) -> TrackState {
         TrackState::Filtered
     } else if facts.committed.is_some_and(|next| next > offset) && facts.popped.is_none() {
         TrackState::Consumed
-    } else if facts.consumers > 0 {
-        TrackState::Waiting
     } else {
-        TrackState::NoConsumer
+        unfinished
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mq_protocol::body::KeyHolderState;
+
+    use super::*;
+
+    #[test]
+    fn waiting_message_is_not_consumed_although_the_offset_is_past_it() {
+        let behind_key = DeliveryWait::Key { message_id: None, state: KeyHolderState::DeadLetter, error: None };
+        for (wait, consumers, expected) in [
+            (None, 1, TrackState::Consumed),
+            (Some(DeliveryWait::Consumer), 1, TrackState::Waiting),
+            (Some(DeliveryWait::Consumer), 0, TrackState::NoConsumer),
+            (Some(DeliveryWait::Retry { at: 0, failed_attempts: 1 }), 1, TrackState::Retried),
+            (Some(DeliveryWait::Retry { at: 0, failed_attempts: 0 }), 1, TrackState::Waiting),
+            (Some(behind_key), 1, TrackState::Waiting),
+        ] {
+            let facts = GroupFacts { wait, consumers, committed: Some(5), ..GroupFacts::default() };
+            assert_eq!(state(&facts, 4), expected, "{facts:?}");
+        }
     }
 }

@@ -13,6 +13,7 @@ mod configuration;
 mod console;
 mod control_characters;
 mod dead_letters;
+mod delivery_flags;
 mod descriptors;
 mod doctor;
 mod explain;

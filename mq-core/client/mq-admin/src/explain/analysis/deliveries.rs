@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mq_client::TraceRecord;
-use mq_protocol::body::InboxStatus;
+use mq_protocol::body::{DeliveryWait, InboxStatus, KeyHolderState};
 use mq_protocol::dead_letter::{DeadLetterState, SKIPPED_ERROR};
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::throttle::Pause;
@@ -58,9 +58,12 @@ impl ExplanationBuilder<'_> {
         }
         if let Some(at) = facts.dead_at {
             self.step(id, at, Stage::DeadLetter, StepSource::Log, format!("a dead letter of {group}"));
-            if facts.is_dead() {
+            if facts.is_dead() && facts.wait.is_none() {
                 return self.dead(message, facts, at);
             }
+        }
+        if let Some(wait) = &facts.wait {
+            return self.scheduled(message, facts, wait);
         }
         if let Some(retry) = facts.retries.last() {
             if matches!(retry.state, RetryState::Ready)
@@ -135,13 +138,82 @@ impl ExplanationBuilder<'_> {
     }
 
     fn next_try(&self, group: &str, number: i32, due: Option<UnixMillis>) -> String {
-        let left = due.map(|due| due.since(self.now));
-        let when = match left {
+        format!("{group} failed it; try {number} {}", self.due_text(due))
+    }
+
+    fn due_text(&self, due: Option<UnixMillis>) -> String {
+        match due.map(|due| due.since(self.now)) {
             None => "waits for its time".to_owned(),
             Some(Duration::ZERO) => "is due now".to_owned(),
             Some(left) => format!("comes in {}", format_duration(left)),
+        }
+    }
+
+    /// Handles an unfinished message of a group whose deliveries the broker schedules.
+    fn scheduled(&mut self, message: &MessageFacts, facts: &GroupFacts, wait: &DeliveryWait) {
+        let group = &facts.group;
+        let (why, due, fix) = match wait {
+            DeliveryWait::Consumer => (format!("it waits for a consumer of {group}"), None, None),
+            DeliveryWait::Retry { at, failed_attempts } => {
+                let due = Some(UnixMillis(*at));
+                let what = match failed_attempts {
+                    0 => "has postponed it".to_owned(),
+                    1 => "failed it once".to_owned(),
+                    count => format!("failed it {count} times"),
+                };
+                let why = format!("{group} {what}; the next try {}", self.due_text(due));
+                (why, due, Some(retry_fix(facts.error.as_deref())))
+            }
+            DeliveryWait::Key { message_id, state, error } => {
+                let fix = match state {
+                    KeyHolderState::Ready | KeyHolderState::InFlight if error.is_none() => None,
+                    KeyHolderState::DeadLetter => Some(held_key_fix(group, message_id.as_deref())),
+                    _ => Some(retry_fix(error.as_deref())),
+                };
+                (self.held_key_text(group, message_id.as_deref(), *state, error.as_deref()), None, fix)
+            }
         };
-        format!("{group} failed it; try {number} {when}")
+        if let Some((cause, mut obstacle_fix)) = self.delivery_obstacle(facts) {
+            if let Some(fix) = fix {
+                obstacle_fix.text = format!("{fix}; also, {}", obstacle_fix.text);
+            }
+            return self.undelivered(message, facts, due, format!("{why}; {cause}"), obstacle_fix);
+        }
+        let is_young = self.now.0 - message.stored_at.0 < MAX_COMMIT_DELAY_MS;
+        if is_young && fix.is_none() && facts.error.is_none() {
+            self.waiting.push(PendingStep { stage: Stage::Delivery, message: message.id.clone(), what: why, due });
+            return;
+        }
+        let fix = fix.unwrap_or_else(|| format!("look for slow or stuck handlers: {}", group_command("status", group)));
+        self.undelivered(message, facts, due, why, fix);
+    }
+
+    /// Returns the cause and its fix if no consumer would receive a message even when its turn has come.
+    fn delivery_obstacle(&self, facts: &GroupFacts) -> Option<(String, SuggestedFix)> {
+        let group = &facts.group;
+        if facts.consumers == 0 {
+            let text = format!("start a consumer; {} shows them", group_command("clients", group));
+            let remedy = Some(Remedy::StartConsumer { group: group.clone() });
+            return Some((format!("{group} has no consumer online"), SuggestedFix { text, remedy }));
+        }
+        if let Some(filter) = &facts.excluded_by {
+            let fix = format!("start a member that wants it; {} shows the filters", group_command("clients", group));
+            return Some((format!("the connected members subscribe only to {filter}"), fix.into()));
+        }
+        self.throttle_cause(facts).map(|(why, fix)| (why, fix.into()))
+    }
+
+    /// Describes the first unfinished message of an order key, behind which another one waits.
+    fn held_key_text(&self, group: &str, id: Option<&str>, state: KeyHolderState, error: Option<&str>) -> String {
+        let id = id.map(|id| format!(", {id}")).unwrap_or_default();
+        let state = match state {
+            KeyHolderState::Ready => "which waits for a consumer".to_owned(),
+            KeyHolderState::InFlight => "which is being handled".to_owned(),
+            KeyHolderState::Retry { at } => format!("whose next try {}", self.due_text(Some(UnixMillis(at)))),
+            KeyHolderState::DeadLetter => "which is a dead letter".to_owned(),
+        };
+        let error = error.map(|error| format!("; that message's handler error: {error}")).unwrap_or_default();
+        format!("in {group} it waits behind an earlier message of its order key{id}, {state}{error}")
     }
 
     /// Returns the key by which `resend` finds the dead letter. The user's key finds the open dead letters of all its
@@ -396,6 +468,28 @@ fn differing_filters_text(facts: &GroupFacts) -> String {
 /// alike have the same text, and are shown as one.
 fn row_key_text(key: &str, id: &str, before: &str) -> String {
     if key == id { String::new() } else { format!("{before}{key}") }
+}
+
+fn retry_fix(error: Option<&str>) -> String {
+    match error {
+        Some(_) => "remove the cause of the handler's error".to_owned(),
+        None => "wait, or read the consumer's log".to_owned(),
+    }
+}
+
+/// Says how to release an order key that the dead letter `id` holds.
+fn held_key_fix(group: &str, id: Option<&str>) -> String {
+    let Some(id) = id else {
+        return format!(
+            "resend or dismiss that dead letter; `mq admin message dead {}` lists it",
+            shell::quoted(group)
+        );
+    };
+    format!(
+        "fix the handler, then send that message again: `{}`; or give it up: `{}`",
+        message_command("resend", group, id),
+        message_command("dismiss", group, id)
+    )
 }
 
 /// Writes the command that has a group handle a message although its inbox has it.

@@ -90,6 +90,7 @@ impl FactCollector<'_> {
         let clients = state.members.iter().flat_map(|members| &members.connection_set);
         let mut retries = Vec::new();
         let mut errors = Vec::new();
+        let mut wait_of_copy = None;
         // The state is read before the retries, so that the copy of a resent dead letter is among them.
         let dead = self.copies(&topic::dead_letter_topic(group), message).await?;
         let mut dead_letter_state = None;
@@ -97,16 +98,19 @@ impl FactCollector<'_> {
             dead_letter_state = none_if_rejected(Box::pin(self.admin.dead_letter_state(group, last)).await)?.flatten();
         }
         for topic in retry_topics(group, &message.topic) {
-            let copies = self.copies(&topic, message).await?;
+            let mut copies = self.copies(&topic, message).await?;
+            // A copy that waits behind its order key is no retry, and the broker reports its state for the original.
+            copies.retain(|copy| copy.property(name::WAITING_FROM).is_none());
             for copy in &copies {
                 let passed = self.committed(group, &copy.queue).await?.is_some_and(|next| next > copy.queue_offset.0);
                 let popped =
                     if passed { self.popped(group, copy).await?.unwrap_or_default() } else { Default::default() };
-                let done = passed && popped.popped_at.is_none();
+                let done = passed && popped.popped_at.is_none() && popped.wait.is_none();
                 let state = if done { RetryState::Done } else { RetryState::Ready };
                 retries.push(RetryFacts { at: copy.store_timestamp, number: copy.reconsume_times + 1, state });
                 errors.push((copy.store_timestamp, copy.property(name::HANDLER_ERROR).map(str::to_owned)));
                 errors.extend(error_of_pop(&popped));
+                wait_of_copy = popped.wait.or(wait_of_copy);
             }
             // A finished wait has produced a copy for the same try. A message that an operator sends again never
             // waits.
@@ -123,13 +127,14 @@ impl FactCollector<'_> {
             }
         }
         retries.sort_by_key(|retry| retry.at);
+        // The position is read first, because it passes a message as soon as that is popped or begins to wait.
+        let committed = self.committed(group, &message.queue).await?;
         let popped = self.popped(group, message).await?;
         errors.extend(
             dead.iter().map(|copy| (copy.store_timestamp, copy.property(name::HANDLER_ERROR).map(str::to_owned))),
         );
         errors.extend(popped.as_ref().and_then(error_of_pop));
         // The inbox is read after the position, so that a message before the position has its row.
-        let committed = self.committed(group, &message.queue).await?;
         let mut inbox = Ok(None);
         if let Some(master) = self.master_of(message) {
             inbox = Ok(self.admin.group_inbox(master, group, &state.members, message).await);
@@ -144,6 +149,7 @@ impl FactCollector<'_> {
             broadcast: state.members.iter().any(|members| members.message_model == MessageModel::Broadcasting),
             throttle: state.throttles.get(&message.queue.broker_name).copied().unwrap_or_default(),
             popped: popped.as_ref().and_then(|state| Some((UnixMillis(state.popped_at?), state.until.map(UnixMillis)))),
+            wait: popped.as_ref().and_then(|state| state.wait.clone()).or(wait_of_copy),
             acks_unknown: popped.is_none()
                 && state.members.iter().any(|members| members.consume_type == ConsumeType::ConsumePop),
             excluded_by: state.excluding_filters(message),
@@ -171,7 +177,7 @@ impl FactCollector<'_> {
         status
     }
 
-    /// Returns whether the group holds the message from a pop. `None`: the broker does not report it.
+    /// Returns whether the group holds the message from a pop, or what it waits for. `None`: the broker does not report it.
     async fn popped(&self, group: &str, message: &ReceivedMessage) -> Result<Option<PoppedMessageState>, ClientError> {
         let Some(master) = self.master_of(message) else { return Ok(None) };
         let query = PoppedMessageQuery {
@@ -231,9 +237,10 @@ fn retry_topics(group: &str, popped: &str) -> Vec<String> {
     std::iter::once(topic::retry_topic(group)).chain(pops).collect()
 }
 
-/// Returns the error of a delivery that is not acknowledged yet, with its time.
+/// Returns the error of a delivery that is not acknowledged yet, with its time. That of a waiting message is the newest.
 fn error_of_pop(state: &PoppedMessageState) -> Option<(UnixMillis, Option<String>)> {
-    Some((UnixMillis(state.popped_at?), Some(state.error.clone()?)))
+    let at = if state.wait.is_some() { mq_client::now() } else { UnixMillis(state.popped_at?) };
+    Some((at, Some(state.error.clone()?)))
 }
 
 fn excluded_by(subscription: &Subscription, message: &ReceivedMessage) -> bool {

@@ -8,12 +8,14 @@ use clap::{Subcommand, ValueEnum};
 use mq_admin::Admin;
 use mq_client::UnixMillis;
 use mq_protocol::body::{Connection, RequestMode, RequestModeSetting, SubscriptionGroupConfig};
+use mq_protocol::delivery::CONSUME_ORDER;
 use mq_protocol::lite::BIND_TOPIC;
 use mq_protocol::retention::KEEP_UNFINISHED;
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
 use super::dead_letters::{self, DeadLetterFlags};
+use super::retry_intervals::RetryIntervals;
 use super::{health, held, lite, parse_key_value, read_json, status, throttle};
 use crate::options::confirmation::ConfirmationFlag;
 use crate::options::time::{TimeSpec, parse_future_time};
@@ -35,6 +37,13 @@ pub(super) enum GroupSubcommand {
         /// always do (16), the SDK's only if built so [default: 16 for a new group].
         #[arg(long, allow_negative_numbers = true)]
         retry_max_times: Option<i32>,
+        /// The delays before the first retry and the following ones, such as 10s,1m,5m. The last one repeats. Give up to 64,
+        /// each of at most 12h [default: growing from 10s to 2h].
+        #[arg(long, value_name = "DURATIONS")]
+        retry_intervals: Option<RetryIntervals>,
+        /// Whether a message waits for the earlier ones of its order key [default: key, once a consumer asks for it].
+        #[arg(long)]
+        order: Option<ConsumeOrder>,
         /// Deliver each queue in order to consumers that pop, as gRPC consumers do. `--orderly=false` ends that.
         /// Retries that are already waiting may arrive after later messages.
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
@@ -132,6 +141,23 @@ pub(super) enum GroupSubcommand {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum ConsumeOrder {
+    /// Deliver the messages of each order key in order, also to Apache's gRPC clients.
+    Key,
+    /// Ignore order keys.
+    None,
+}
+
+impl ConsumeOrder {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::None => "none",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum ConsumeMode {
     Pull,
     Pop,
@@ -173,6 +199,8 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
         GroupSubcommand::Create {
             group,
             retry_max_times,
+            retry_intervals,
+            order,
             orderly,
             from,
             keep_unfinished,
@@ -183,11 +211,15 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
             let settings = SubscriptionGroupConfig {
                 group_name: group.clone(),
                 retry_max_times: retry_max_times.unwrap_or(known.retry_max_times),
+                group_retry_policy: retry_intervals
+                    .as_ref()
+                    .map_or(known.group_retry_policy, RetryIntervals::to_policy),
                 consume_message_orderly: orderly.unwrap_or(known.consume_message_orderly),
                 attributes: from
                     .iter()
                     .map(|from| ("+consume.from".into(), from.to_consume_from(timestamp::now())))
                     .chain(keep_unfinished.map(|keeps| (format!("+{KEEP_UNFINISHED}"), keeps.to_string())))
+                    .chain(order.map(|order| (format!("+{CONSUME_ORDER}"), order.as_str().to_owned())))
                     .chain(attributes.iter().map(attribute_change))
                     .collect(),
                 ..known
@@ -269,6 +301,10 @@ async fn unsubscribe(admin: &Admin, group: &str, topic: &str, confirmation: &Con
 async fn show(admin: &Admin, group: &str) -> Result<OutputTable> {
     let mut table = OutputTable::new(&["broker", "key", "value"]);
     for (master, settings) in admin.group(group).await? {
+        let order = settings.attributes.get(CONSUME_ORDER).cloned();
+        let intervals = RetryIntervals::from_policy(&settings.group_retry_policy).map(|list| list.to_string());
+        table.row([master.name.as_str().into(), "order".into(), order.into()]);
+        table.row([master.name.as_str().into(), "retryIntervals".into(), intervals.into()]);
         let Value::Object(settings) = serde_json::to_value(settings)? else { continue };
         for (key, value) in settings {
             table.row([master.name.as_str().into(), key.into(), value]);

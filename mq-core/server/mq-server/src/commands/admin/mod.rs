@@ -22,6 +22,7 @@ pub(super) mod readiness;
 mod relays;
 mod repeat;
 mod replicas;
+mod retry_intervals;
 mod sender;
 mod status;
 mod tail;

@@ -2,6 +2,7 @@
 
 mod missing;
 mod timeline;
+mod waits;
 
 use mq_client::{TracedMessage, TracedMessageKind};
 use mq_protocol::body::{HalfMessageRow, InboxStatus, TxnDetails, TxnState};
