@@ -44,19 +44,19 @@ fn right_service_passes_although_it_inherits_another_broker() {
 #[test]
 #[ignore = "needs the services in other languages"]
 fn handler_that_retries_until_its_predecessor_arrives_passes() {
-    assert_passes("unordered-consumer", &[("RETRIES_EARLY_PAYMENT", "1")]);
+    assert_passes("no-order-key", &[("RETRIES_EARLY_PAYMENT", "1")]);
 }
 
 #[test]
 #[ignore = "needs the services in other languages"]
 fn missing_order_key_fails() {
-    assert_fails("no-order-key", "reversed", "one topic, an order key and an ordered consumer");
+    assert_fails("no-order-key", "reversed", "a handler relies on the order of its messages");
 }
 
 #[test]
 #[ignore = "needs the services in other languages"]
-fn unordered_consumer_fails() {
-    assert_fails("unordered-consumer", "reversed", "one topic, an order key and an ordered consumer");
+fn ordered_consumer_passes() {
+    assert_passes("", &[("ORDERED", "1")]);
 }
 
 #[test]

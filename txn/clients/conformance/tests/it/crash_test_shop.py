@@ -43,7 +43,7 @@ def close_order(connection, _message):
 
 
 def serve():
-    ledger = Consumer(Inbox(engine.begin, "ledger"), {"ORDERS": book}, ordered=MISTAKE != "unordered-consumer")
+    ledger = Consumer(Inbox(engine.begin, "ledger"), {"ORDERS": book}, ordered="ORDERED" in os.environ)
     with ledger, Consumer(Inbox(engine.begin, "closer"), {"PAYMENT_DUE": close_order}):
         signal.pause()
 

@@ -1,14 +1,13 @@
 //! What follows a handler that fails, breaks its transaction, hangs or kills its process, and a shard that is down.
 
 use mq_client::Message;
-use mq_protocol::body::SubscriptionGroupConfig;
 use mq_test_support::{equal, eventually};
 use mq_testkit::any_pool::{AnyPool, Engine};
 use mq_testkit::database::{DatabaseKind, DatabaseServer};
 use mq_testkit::service::Variant;
 
 use super::database::{ServiceDatabase, schema};
-use super::deployment::{CONSUMER_GROUP, Deployment, POINTS_TOPIC, TOPIC};
+use super::deployment::{Deployment, POINTS_TOPIC, TOPIC};
 use super::{in_each_language, on_postgres, test_rows};
 
 const FAILING_QUERY: &str = "SELECT * FROM no_such_table";
@@ -120,7 +119,7 @@ async fn ordered_batch_waits_at_its_bad_message(variant: Variant, kind: Database
     deployment.database.execute("ALTER TABLE effects ADD seq BIGSERIAL").await;
     send_in_a_row(&deployment, 10, 3, "fail").await;
     let mut service = deployment.consumer(variant, "consume batch=8 ordered=true").await;
-    // One delivery runs it at most five times, so the consumer has received it again.
+    // One delivery runs it at most four times, so the consumer has received it again.
     service.responses("3", 8).await;
     assert_eq!(deployment.database.texts(EFFECTS).await, ["0", "1", "2"]);
 
@@ -178,11 +177,13 @@ async fn message_is_not_acknowledged_with_a_part_of_its_effect(variant: Variant,
 
 async fn handler_that_hangs_holds_neither_its_locks_nor_its_worker(variant: Variant, kind: DatabaseKind) {
     let deployment = start(kind).await;
+    deployment.limit_retries(1).await;
     deployment.send(Message::new(TOPIC, "1").property("test", "stop")).await;
     let mut service = deployment.consumer(variant, "consume concurrency=1 timeout=5").await;
-    // The second try needs the only worker, and the lock of the first one's inbox row.
+    // The retry needs the only worker, and the lock of the first attempt's inbox row.
     assert_eq!(service.responses("1", 2).await, ["stopped", "stopped"]);
     deployment.wait_for_dead_letters(&["1"]).await;
+    assert_eq!(service.responses_so_far("1"), ["stopped", "stopped"], "a timeout has caused a second call");
 
     service.send("resume", "1");
     deployment.send(Message::new(TOPIC, "2")).await;
@@ -249,9 +250,7 @@ async fn slow_topic_does_not_starve_a_quick_one(variant: Variant, kind: Database
 async fn message_that_kills_its_process_becomes_the_only_dead_letter(variant: Variant, kind: DatabaseKind) {
     const DELIVERIES: i32 = 3;
     let deployment = start(kind).await;
-    let group_name = CONSUMER_GROUP.into();
-    let group = SubscriptionGroupConfig { group_name, retry_max_times: DELIVERIES - 1, ..Default::default() };
-    deployment.admin.put_group(&group).await.unwrap();
+    deployment.limit_retries(DELIVERIES - 1).await;
     send_in_a_row(&deployment, 8, 3, "stop").await;
     for _ in 0..DELIVERIES {
         let mut service = deployment.consumer(variant, "consume batch=8 concurrency=1").await;

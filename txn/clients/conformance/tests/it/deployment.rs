@@ -111,8 +111,12 @@ impl Deployment {
 
     /// Gives the group no retries, so that any delivery that counts as failed shows up as a dead letter.
     pub(super) async fn forbid_retries(&self) {
+        self.limit_retries(0).await;
+    }
+
+    pub(super) async fn limit_retries(&self, retry_max_times: i32) {
         let group =
-            SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), retry_max_times: 0, ..Default::default() };
+            SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), retry_max_times, ..Default::default() };
         self.admin.put_group(&group).await.unwrap();
     }
 

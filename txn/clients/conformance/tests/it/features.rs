@@ -20,7 +20,7 @@ const SPAN_ID: &str = "00000000000000b3";
 const DELAY: Duration = Duration::from_secs(2);
 /// Differs from every library's default, so the test fails if a library ignores the option.
 const CONCURRENCY: usize = 6;
-/// A delivery may run its handler twice, so this many failures take at least three deliveries.
+/// This many failures take several deliveries, which is more than the group's limit allows.
 const FAILURES: usize = 5;
 
 pub(super) struct FeatureRound<'a> {

@@ -1,4 +1,4 @@
-//! Consumers of one group and topic with different tags. Python's consumer has no tags.
+//! Consumers of one group and topic with different tags.
 
 use mq_client::Message;
 use mq_protocol::body::SubscriptionGroupConfig;
@@ -10,10 +10,26 @@ use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::test_rows;
 
-test_rows!(second_consumer_of_a_process_with_other_tags_does_not_start: go(GO_SQL, Postgres), spring(SPRING_JDBC, Postgres));
-test_rows!(waiting_messages_reach_the_handler_of_their_tag: go(GO_SQL, Postgres), spring(SPRING_JDBC, Postgres));
-test_rows!(failed_messages_return_to_the_handler_of_their_tag: go(GO_SQL, Postgres), spring(SPRING_JDBC, Postgres));
-test_rows!(retry_with_another_tag_fails_without_its_handler: go(GO_SQL, Postgres), spring(SPRING_JDBC, Postgres));
+test_rows!(second_consumer_of_a_process_with_other_tags_does_not_start:
+    go(GO_SQL, Postgres),
+    spring(SPRING_JDBC, Postgres),
+    python(PYTHON_PSYCOPG, Postgres),
+);
+test_rows!(waiting_messages_reach_the_handler_of_their_tag:
+    go(GO_SQL, Postgres),
+    spring(SPRING_JDBC, Postgres),
+    python(PYTHON_PSYCOPG, Postgres),
+);
+test_rows!(failed_messages_return_to_the_handler_of_their_tag:
+    go(GO_SQL, Postgres),
+    spring(SPRING_JDBC, Postgres),
+    python(PYTHON_PSYCOPG, Postgres),
+);
+test_rows!(retry_never_reaches_the_handler_of_another_tag:
+    go(GO_SQL, Postgres),
+    spring(SPRING_JDBC, Postgres),
+    python(PYTHON_PSYCOPG, Postgres),
+);
 
 async fn second_consumer_of_a_process_with_other_tags_does_not_start(variant: Variant, kind: DatabaseKind) {
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
@@ -30,7 +46,7 @@ async fn waiting_messages_reach_the_handler_of_their_tag(variant: Variant, kind:
 }
 
 async fn failed_messages_return_to_the_handler_of_their_tag(variant: Variant, kind: DatabaseKind) {
-    assert_handled_by_tag(variant, kind, &["paid"; 10], "fail-once").await;
+    assert_handled_by_tag(variant, kind, &["paid"; 10], "fail").await;
 }
 
 /// Sends one message for each of `tags`, which wait until a process for `paid` and one for `refunded` have joined.
@@ -50,6 +66,12 @@ async fn assert_handled_by_tag(variant: Variant, kind: DatabaseKind, tags: &[&'s
     let mut refunds = deployment.driver(variant).await;
     assert_eq!(refunds.run("consume tags=refunded", CONSUMER_GROUP).await, "done");
     deployment.admin.resume_group(CONSUMER_GROUP).await.unwrap();
+    if handler == "fail" {
+        for effect in &expected {
+            assert_eq!(payments.responses(effect, 1).await, ["failed"]);
+            payments.send("allow", effect);
+        }
+    }
     eventually("each message has the effect of its handler", async || {
         let effects = deployment.database.effects().await;
         equal(&effects, &expected)
@@ -57,7 +79,8 @@ async fn assert_handled_by_tag(variant: Variant, kind: DatabaseKind, tags: &[&'s
     .await;
 }
 
-async fn retry_with_another_tag_fails_without_its_handler(variant: Variant, kind: DatabaseKind) {
+async fn retry_never_reaches_the_handler_of_another_tag(variant: Variant, kind: DatabaseKind) {
+    const WRONG_TAG: &str = "but this consumer subscribes to";
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let _relay = deployment.start_relay();
     let mut service = deployment.driver(variant).await;
@@ -67,9 +90,20 @@ async fn retry_with_another_tag_fails_without_its_handler(variant: Variant, kind
     assert_eq!(service.run("close-consumer", "closed").await, "done");
 
     assert_eq!(service.run("consume tags=refunded", CONSUMER_GROUP).await, "done");
-    let names_tag = async || matching(service.output(), |output| output.contains("but this consumer subscribes to"));
+    // The broker remembers the filter `paid`, so the first retry waits while a later one passes it.
+    deployment.send(Message::new(TOPIC, "2").tags("refunded").property("test", "fail")).await;
+    service.responses("2-by-refunded", 2).await;
+    assert!(!service.output().contains(WRONG_TAG), "the retry has not waited for the member of its tag");
+
+    // A retry that no member wants goes to any member.
+    deployment.send(Message::new(TOPIC, "3").key("3").tags("shipped").property("test", "fail")).await;
+    let unwanted = deployment.wait_for_message(TOPIC, "3").await;
+    deployment.admin.redeliver(CONSUMER_GROUP, &unwanted).await.unwrap();
+    let names_tag = async || matching(service.output(), |output| output.contains(WRONG_TAG));
     eventually("the delivery fails with its cause", names_tag).await;
-    assert_eq!(service.responses_so_far("1-by-refunded").first(), None);
+    for body in ["1-by-refunded", "3-by-refunded"] {
+        assert_eq!(service.responses_so_far(body).first(), None, "{body}");
+    }
 
     let mut payments = deployment.driver(variant).await;
     assert_eq!(payments.run("consume tags=paid", CONSUMER_GROUP).await, "done");

@@ -33,7 +33,9 @@ async fn serializable_handlers_lose_no_update(variant: Variant, kind: DatabaseKi
 
     database.wait_for_effects(0..40).await;
     assert_eq!(database.texts("SELECT CONCAT(amount, '') FROM balance").await, ["40"]);
-    assert!(!service.output().contains("failed and is tried again"), "a conflict has counted as a failure");
+    for failure in ["was not handled", "failed and is tried again"] {
+        assert!(!service.output().contains(failure), "a conflict has counted as a failure");
+    }
 }
 
 async fn serializable_handlers_that_only_insert_run_once(variant: Variant, kind: DatabaseKind) {

@@ -126,7 +126,7 @@ async fn conflict_of_group_replication_uses_no_attempt(variant: Variant, kind: D
     AnyPool::open(kind, &remote.url(None)).execute(&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{position}')")).await;
     other.execute("BEGIN; INSERT INTO gate VALUES (1); UPDATE balance SET amount = 10; COMMIT").await;
     deployment.send(Message::new(TOPIC, "0").property("test", "conflict")).await;
-    // The handler stops in its third run. An ordinary failure would get only two.
+    // The handler stops in its third run. An ordinary failure would get only one.
     assert_eq!(service.responses("0", 1).await, ["stopped"]);
 
     sqlx::raw_sql("UNLOCK TABLES").execute(&mut gate).await.unwrap();
