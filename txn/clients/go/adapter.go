@@ -15,6 +15,8 @@ type Row interface {
 }
 
 // TxAdapter is an open transaction of a database library. Only packages such as checkbackpgx implement it.
+// It should also have the method Rollback(context.Context) error. Without that, a consumer cannot tell a handler's error
+// from a lost connection, and calls the handler a second time.
 type TxAdapter interface {
 	// Exec runs a statement and returns the number of rows that it changed.
 	Exec(ctx context.Context, query string, args ...any) (int64, error)
@@ -60,6 +62,8 @@ func (t sqlTx) Query(ctx context.Context, query string, args []any, each func(Ro
 	}
 	return rows.Err()
 }
+
+func (t sqlTx) Rollback(context.Context) error { return t.tx.Rollback() }
 
 // NewSQLAdapter adapts a library on top of database/sql, such as GORM. wrap converts a transaction to the library's type.
 func NewSQLAdapter[T any](db *sql.DB, wrap func(context.Context, *sql.Tx) T) DBAdapter[T] {

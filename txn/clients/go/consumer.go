@@ -35,13 +35,15 @@ const (
 	orderedRetryDelay = time.Second
 	// heartbeatInterval keeps the consumer in the broker's list of the group's members.
 	heartbeatInterval = 10 * time.Second
-	// maxInvisibleDuration keeps a receive within the broker's limit.
+	// maxInvisibleDuration keeps a receive and a [RetryAfter] within the broker's limit.
 	maxInvisibleDuration = 12 * time.Hour
 	// maxErrorBytes is how much of a handler's error the broker keeps.
 	maxErrorBytes = 1024
+	errorHeader   = "x-checkback-error-bin"
+	outcomeHeader = "x-checkback-outcome"
 )
 
-// ConsumerConfig describes a [Consumer]. Topic is required. The group is that of the inbox.
+// ConsumerConfig describes a [Consumer] or an [AtLeastOnceConsumer]. Topic is required.
 type ConsumerConfig struct {
 	Broker Broker
 	Topic  string
@@ -52,15 +54,19 @@ type ConsumerConfig struct {
 	Concurrency int
 	// Ordered handles the messages of each queue one after another. A failed message comes again every second without
 	// limit, and its queue waits. All consumers of a group must agree on this setting.
+	// Without it, only the messages of one order key wait for each other.
 	Ordered bool
-	// InvisibleDuration is the time after which the broker delivers a message again after a failure or a crash.
-	// The default is 30 seconds.
+	// InvisibleDuration is the time after which the broker delivers a message again after a crash. The default is 30 seconds.
+	// If you set it, a failed message also comes again after this time, and not by the group's retry policy.
 	InvisibleDuration time.Duration
+	// Timeout limits each run of a handler of an [AtLeastOnceConsumer]. The default is one minute. With an inbox, set
+	// InboxConfig.Timeout instead.
+	Timeout time.Duration
 	// BatchSize is the most messages that a handler of [Consumer.RunBatches] gets at once. The default and the limit are 32.
 	BatchSize int
 	// Logger gets failed receives, handlers and acknowledgements. The default is [slog.Default].
 	Logger *slog.Logger
-	// AfterDelivery optionally gets the result of each delivery that reached the inbox, for example for metrics.
+	// AfterDelivery optionally gets the result of each delivery that reached the inbox or the handler, for example for metrics.
 	// It is called concurrently.
 	AfterDelivery func(delivery Delivery, duplicate bool, err error)
 }
@@ -73,6 +79,8 @@ type Consumer[T any] struct {
 	config    ConsumerConfig
 	// hasJoined is false if the broker was down during NewConsumer.
 	hasJoined bool
+	// hasFixedRetryDelay is true if the user has set InvisibleDuration.
+	hasFixedRetryDelay bool
 }
 
 // NewConsumer connects to the broker. ctx limits only this call. A new group starts at the oldest message.
@@ -80,12 +88,20 @@ type Consumer[T any] struct {
 // It fails if the broker rejects the consumer, or an open consumer of the same group and topic has other tags.
 // If the broker is down, it succeeds, and [Consumer.Run] connects later.
 func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerConfig) (*Consumer[T], error) {
+	if config.Timeout != 0 {
+		return nil, errors.New("checkback: start the consumer: with an inbox, set InboxConfig.Timeout instead of ConsumerConfig.Timeout")
+	}
+	return newConsumer(ctx, inbox.group(), inbox, config)
+}
+
+func newConsumer[T any](ctx context.Context, group string, inbox *Inbox[T], config ConsumerConfig) (*Consumer[T], error) {
+	hasFixedRetryDelay := config.InvisibleDuration != 0
 	config.Tags = cmp.Or(strings.TrimSpace(config.Tags), "*")
 	config.Concurrency = cmp.Or(config.Concurrency, defaultConcurrency)
 	config.InvisibleDuration = cmp.Or(config.InvisibleDuration, defaultInvisibleDuration)
 	config.BatchSize = cmp.Or(config.BatchSize, maxBatchSize)
-	config.Logger = cmp.Or(config.Logger, slog.Default()).With("group", inbox.group(), "topic", config.Topic)
-	consumer := &Consumer[T]{group: &wire.Resource{Name: inbox.group()}, inbox: inbox, config: config}
+	config.Logger = cmp.Or(config.Logger, slog.Default()).With("group", group, "topic", config.Topic)
+	consumer := &Consumer[T]{group: &wire.Resource{Name: group}, inbox: inbox, config: config, hasFixedRetryDelay: hasFixedRetryDelay}
 	// fmt cannot mask a secret in an unexported field, so the consumer keeps none.
 	consumer.config.Broker = Broker{}
 	if err := consumer.connect(ctx, config.Broker); err != nil {
@@ -96,7 +112,7 @@ func NewConsumer[T any](ctx context.Context, inbox *Inbox[T], config ConsumerCon
 
 func (c *Consumer[T]) connect(ctx context.Context, broker Broker) (err error) {
 	if c.group.Name == "" || c.config.Topic == "" {
-		return errors.New("Topic and the inbox's Group are required")
+		return errors.New("Topic and the group are required")
 	}
 	if c.config.Concurrency < 0 || c.config.InvisibleDuration < time.Second || c.config.InvisibleDuration > maxInvisibleDuration {
 		return fmt.Errorf("Concurrency must not be negative, and InvisibleDuration must be from 1s to %s", maxInvisibleDuration)
@@ -143,6 +159,7 @@ func (c *Consumer[T]) joinWhenAvailable(ctx context.Context) {
 }
 
 // Run handles messages until ctx is cancelled, and then waits for the running handlers. It logs failures and retries.
+// The messages of one order key run in their order. See [RetryAfter] and [Permanent] for a handler's other outcomes.
 // A message whose handler keeps failing becomes a dead letter after the group's retries, unless the consumer is ordered.
 // While the database is unavailable, the workers return their messages and wait. Neither that nor a stop uses a retry.
 func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
@@ -215,11 +232,12 @@ func (c *Consumer[T]) work(ctx context.Context, dispatcher *dispatcher[T]) {
 }
 
 func (c *Consumer[T]) receive(ctx context.Context, count int) []*wire.Message {
-	// Without this, the broker would start a new group at the end of each queue.
-	headers := []string{"x-checkback-consume-from", "first"}
+	order := "key"
 	if c.config.Ordered {
-		headers = append(headers, "x-checkback-consume-order", "true")
+		order = "true"
 	}
+	// Without "first", the broker would start a new group at the end of each queue.
+	headers := []string{"x-checkback-consume-from", "first", "x-checkback-consume-order", order}
 	// A cancelled receive would drop a response that is on its way, and its message would use an attempt.
 	messages, err := c.transport.receive(context.WithoutCancel(ctx), &wire.ReceiveMessageRequest{
 		Group:              c.group,
@@ -246,13 +264,16 @@ type receipt[T any] struct {
 
 func (c *Consumer[T]) deliver(ctx context.Context, dispatcher *dispatcher[T], messages []*wire.Message) {
 	// A message that has come again may be one that kills the process. It runs alone while the others of its kind are
-	// suspended, so that they do not become dead letters with it.
+	// suspended, so that they do not become dead letters with it. The later messages of its key stay behind it.
 	var all, fresh, repeated []*receipt[T]
+	repeatedScopes := scopeSet{}
 	for _, message := range messages {
 		system := message.GetSystemProperties()
-		r := &receipt[T]{task: task[T]{delivery: newDelivery(message), queue: system.GetQueueId(), returnDelay: time.Second}, system: system}
+		scope := scopeOf(system, c.config.Ordered)
+		r := &receipt[T]{task: task[T]{delivery: newDelivery(message), scope: scope, returnDelay: time.Second}, system: system}
 		all = append(all, r)
-		if r.delivery.Attempt > 1 && !c.config.Ordered && len(messages) > 1 {
+		if (r.delivery.Attempt > 1 || repeatedScopes[scope]) && !c.config.Ordered && len(messages) > 1 {
+			repeatedScopes.add(scope)
 			repeated = append(repeated, r)
 		} else {
 			fresh = append(fresh, r)
@@ -265,6 +286,7 @@ func (c *Consumer[T]) deliver(ctx context.Context, dispatcher *dispatcher[T], me
 	defer stopRenewing()
 	go c.renew(renewing, all, &mutex)
 	go c.withdraw(renewing, all, &mutex)
+	stopped := scopeSet{}
 	for _, part := range append([][]*receipt[T]{fresh}, slices.Collect(slices.Chunk(repeated, 1))...) {
 		var tasks []*task[T]
 		mutex.Lock()
@@ -275,7 +297,7 @@ func (c *Consumer[T]) deliver(ctx context.Context, dispatcher *dispatcher[T], me
 			tasks = append(tasks, &r.task)
 		}
 		mutex.Unlock()
-		dispatcher.deliver(ctx, tasks)
+		dispatcher.deliver(ctx, tasks, stopped)
 		mutex.Lock()
 		c.settle(slices.DeleteFunc(slices.Clone(part), func(r *receipt[T]) bool { return r.isSettled }))
 		mutex.Unlock()
@@ -331,24 +353,42 @@ func (c *Consumer[T]) settle(receipts []*receipt[T]) {
 			c.config.Logger.Warn("checkback: acknowledgement failed", "error", err)
 		}
 	}
-	forEach(returned, func(r *receipt[T]) {
-		if r.outcome == outcomePostponed {
-			c.hide(r, r.returnDelay, true)
-			return
-		}
-		c.config.Logger.Error("checkback: message was not handled", "id", r.delivery.ID, "attempt", r.delivery.Attempt,
-			"queue", r.queue, "offset", r.system.GetQueueOffset(), "error", r.err)
-		headers := []string{"x-checkback-error-bin", describeError(r.err)}
-		if c.config.Ordered {
-			c.hide(r, orderedRetryDelay, true, headers...)
-		} else {
-			c.hide(r, c.config.InvisibleDuration, false, headers...)
-		}
-	})
+	forEach(returned, c.giveBack)
+}
+
+// giveBack tells the broker why a message is unfinished.
+func (c *Consumer[T]) giveBack(r *receipt[T]) {
+	switch r.outcome {
+	case outcomePostponed:
+		c.hide(r, r.returnDelay, true)
+	case outcomeLater:
+		c.hide(r, r.returnDelay, true, outcomeHeader, "later")
+	default:
+		c.reportFailure(r)
+	}
+}
+
+func (c *Consumer[T]) reportFailure(r *receipt[T]) {
+	c.config.Logger.Error("checkback: message was not handled", "id", r.delivery.ID, "attempt", r.delivery.Attempt,
+		"queue", r.system.GetQueueId(), "offset", r.system.GetQueueOffset(), "error", r.err)
+	description := describeError(r.err)
+	switch {
+	case r.outcome == outcomePermanent:
+		c.hide(r, c.config.InvisibleDuration, false, errorHeader, description, outcomeHeader, "permanent")
+	case c.config.Ordered:
+		c.hide(r, orderedRetryDelay, true, errorHeader, description)
+	case c.hasFixedRetryDelay:
+		c.hide(r, c.config.InvisibleDuration, false, errorHeader, description)
+	default:
+		c.hide(r, c.config.InvisibleDuration, false, errorHeader, description, outcomeHeader, "failed")
+	}
 }
 
 // describeError returns the type and the message of err. The broker replaces a character that the limit has cut.
 func describeError(err error) string {
+	if permanent, isPermanent := err.(permanentError); isPermanent {
+		err = permanent.error
+	}
 	// Sprint survives an Error method that panics. The error of a handler that has panicked ends with its stack.
 	text, _, _ := strings.Cut(fmt.Sprint(err), "\ngoroutine ")
 	// The types behind errors.New, errors.Join and fmt.Errorf tell an operator nothing.

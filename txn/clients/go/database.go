@@ -23,8 +23,6 @@ const (
 	// recentAge is the age below which cleanup cannot have deleted a message's inbox row, so the horizon is not queried.
 	recentAge          = time.Hour
 	maxConflictRetries = 20
-	// maxAbandonedCalls limits the goroutines that continue after their timeout. Beyond it, callers wait for theirs.
-	maxAbandonedCalls = 64
 )
 
 var (
@@ -47,6 +45,11 @@ type unavailableError struct {
 }
 
 func (e unavailableError) Unwrap() error { return e.error }
+
+// inDoubtError is a failure for which either the message or the database may be to blame. Only another try tells which.
+type inDoubtError struct{ error }
+
+func (e inDoubtError) Unwrap() error { return e.error }
 
 // serverStatus is that of a primary. Its epoch is invalid if it has no synchronous standbys.
 type serverStatus struct {
@@ -83,6 +86,8 @@ type transaction[T any] struct {
 	expiry        *time.Timer
 	isInserting   atomic.Bool
 	hasRunHandler atomic.Bool
+	// isHandlerAtFault is also true while the handler runs, because it may never return.
+	isHandlerAtFault atomic.Bool
 }
 
 // check fails unless a commit would be durable, on a primary, and confirmed by its standbys.
@@ -206,24 +211,22 @@ func (d *database[T]) transact(ctx context.Context, options TxOptions, body func
 	if schema := d.schema.Load(); schema != nil {
 		tx.schema = *schema
 	}
-	result := make(chan error, 1)
-	go func() {
-		err := errors.New("the handler has ended its goroutine")
-		defer func() { result <- err }()
-		defer recoverAs(&err)
-		err = d.pool.Transact(ctx, options, func(user T, adapter TxAdapter) error {
+	err := callOrAbandon(ctx, &d.abandonedCalls, func() error {
+		return d.pool.Transact(ctx, options, func(user T, adapter TxAdapter) error {
 			tx.user = user
 			tx.adapter = adapter
 			return body(tx)
 		})
-	}()
-	err := d.await(ctx, result)
+	})
 	if err == nil || errors.Is(err, errDuplicateInBatch) || errors.Is(err, ErrTooOld) {
 		return err
 	}
 	d.checked.Store(nil)
 	if tx.hasRunHandler.Load() {
-		return err
+		if tx.isHandlerAtFault.Load() || isViolation(err) {
+			return err
+		}
+		return inDoubtError{err}
 	}
 	hasExpired := errors.Is(context.Cause(ctx), errStepTimeout)
 	isRowLocked := hasExpired && tx.isInserting.Load()
@@ -232,24 +235,6 @@ func (d *database[T]) transact(ctx context.Context, options TxOptions, body func
 		d.pool.DiscardIdle()
 	}
 	return unavailableError{fmt.Errorf("%w: %w", ErrDatabaseUnavailable, explainMissingTable(err)), isRowLocked}
-}
-
-func (d *database[T]) await(ctx context.Context, result <-chan error) error {
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-	}
-	ended := make(chan struct{})
-	go func() {
-		<-result
-		d.abandonedCalls.Add(-1)
-		close(ended)
-	}()
-	if d.abandonedCalls.Add(1) > maxAbandonedCalls {
-		<-ended
-	}
-	return context.Cause(ctx)
 }
 
 // insert returns true if the only row is a duplicate.
@@ -311,15 +296,29 @@ func (tx *transaction[T]) runHandler(rows []inboxRow, effect func(context.Contex
 		return errStepTimeout
 	}
 	tx.hasRunHandler.Store(true)
-	ctx, cancel := context.WithTimeout(tx.ctx, timeout)
-	defer cancel()
-	err := effect(ctx, tx.user)
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return errors.Join(fmt.Errorf("the handler has exceeded its timeout of %s: %w", timeout, ctx.Err()), err)
-	}
-	if err != nil {
+	tx.isHandlerAtFault.Store(true)
+	err := callHandler(tx.ctx, timeout, func(ctx context.Context) error { return effect(ctx, tx.user) })
+	if errors.Is(err, errHandlerTimeout) {
 		return err
 	}
+	tx.isHandlerAtFault.Store(false)
+	if err == nil {
+		err = tx.release(rows)
+	}
+	// A switchover leaves the connection alive, but makes the server read-only.
+	if err != nil && !isReadOnly(err) {
+		tx.isHandlerAtFault.Store(tx.rollBack())
+	}
+	return err
+}
+
+// rollBack returns true if it succeeds, which proves that the connection has lived.
+func (tx *transaction[T]) rollBack() bool {
+	adapter, canRollBack := tx.adapter.(interface{ Rollback(context.Context) error })
+	return canRollBack && adapter.Rollback(tx.ctx) == nil
+}
+
+func (tx *transaction[T]) release(rows []inboxRow) error {
 	released, err := tx.exec(sqlRelease, parametersOf(rows)...)
 	if err != nil || (tx.dialect != PostgreSQL && released != int64(len(rows))) {
 		return errors.Join(errEndedEarly, err)

@@ -74,6 +74,9 @@ func isConflict(err error) bool {
 	return hasCode(err, "40001", "40P01", "1213", "1020", "3101") || (hasCode(err, "1180") && strings.Contains(err.Error(), "Lock deadlock"))
 }
 
+// isViolation recognises those constraints that PostgreSQL can defer to the commit.
+func isViolation(err error) bool { return hasCode(err, "23503", "23505", "23P01") }
+
 func isReadOnly(err error) bool {
 	return errors.Is(err, errReadOnly) || hasCode(err, "25006", "1290", "1792", "1836")
 }

@@ -6,5 +6,5 @@
 // The relay (mq relay) moves the committed rows to the broker, so it must run on the same database.
 //
 // An [Inbox] records each message in the transaction of its handler, on PostgreSQL, MySQL or MariaDB. A [Consumer] feeds
-// an inbox from a topic.
+// an inbox from a topic. An [AtLeastOnceConsumer] runs a handler without a database.
 package checkback

@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -46,12 +45,24 @@ type Delivery struct {
 	Born time.Time
 	// Attempt is 1 for the first delivery.
 	Attempt int
+	// OrderKey is the key that the message was published with, or empty. It hides that of the embedded Message, which
+	// stays empty, so a handler that publishes the Message again locks no key and may add a Delay.
+	OrderKey string
 }
 
 // Fingerprint returns the checksum of the body and the keys, as the SQL contract defines it.
-func (d Delivery) Fingerprint() uint32 {
+func (d Delivery) Fingerprint() uint32 { return fingerprint(strings.Join(d.Keys, " "), d.Body) }
+
+// IdempotencyKey returns a key that all deliveries of this message share, in every language: its id, a hyphen and eight
+// hexadecimal digits. The digits cover topic, tag, keys and body, because Apache's Java client may reuse an id.
+func (d Delivery) IdempotencyKey() string {
+	names := d.Topic + "\n" + d.Tag + "\n" + strings.Join(d.Keys, " ")
+	return fmt.Sprintf("%s-%08x", d.ID, fingerprint(names, d.Body))
+}
+
+func fingerprint(keys string, body []byte) uint32 {
 	var entries []uint32
-	for _, key := range strings.Split(strings.Join(d.Keys, " "), " ") {
+	for _, key := range strings.Split(keys, " ") {
 		if key != "" {
 			entries = append(entries, crc32.ChecksumIEEE([]byte(key)))
 		}
@@ -61,11 +72,25 @@ func (d Delivery) Fingerprint() uint32 {
 	for _, entry := range slices.Compact(entries) {
 		suffix = binary.BigEndian.AppendUint32(suffix, entry)
 	}
-	return crc32.Update(crc32.ChecksumIEEE(d.Body), crc32.IEEETable, suffix)
+	return crc32.Update(crc32.ChecksumIEEE(body), crc32.IEEETable, suffix)
+}
+
+func (d Delivery) withTrace(ctx context.Context) context.Context {
+	return propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier(d.Properties))
+}
+
+// forHandler returns a copy, because the handler may change it, and may have to run again.
+func (d Delivery) forHandler() Delivery {
+	d.Message = d.clone()
+	// The handler may publish these properties again, and Publish rejects a reserved one.
+	delete(d.Properties, delayProperty)
+	delete(d.Properties, "CHECKBACK_WAITED_MS")
+	return d
 }
 
 // Handler makes the changes for a message in tx. An error or a panic rolls the changes back. The delivery fails if the
 // handler ends tx itself. Pass ctx to each statement: it has the timeout and the message's OpenTelemetry trace.
+// A consumer retries the message after an error, unless [RetryAfter] or [Permanent] says otherwise.
 type Handler[T any] func(ctx context.Context, tx T, delivery Delivery) error
 
 // BatchHandler is a [Handler] for several messages in one transaction. Its ctx has the trace of the first one.
@@ -188,25 +213,13 @@ func (i *Inbox[T]) locate(delivery Delivery) (db *database[T], row inboxRow, err
 }
 
 func (d *database[T]) commitBatch(ctx context.Context, rows []inboxRow, deliveries []Delivery, handler BatchHandler[T]) (commitResult, error) {
-	ctx = propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier(deliveries[0].Properties))
-	return d.commit(ctx, rows, func(ctx context.Context, tx T) error {
-		// The handler may change its copies, and may have to run again.
-		copies := slices.Clone(deliveries)
-		for index := range copies {
-			copies[index].Message = copies[index].clone()
-			// The handler may publish these properties again, and Publish rejects a reserved one.
-			delete(copies[index].Properties, delayProperty)
-			delete(copies[index].Properties, "CHECKBACK_WAITED_MS")
+	return d.commit(deliveries[0].withTrace(ctx), rows, func(ctx context.Context, tx T) error {
+		var copies []Delivery
+		for _, delivery := range deliveries {
+			copies = append(copies, delivery.forHandler())
 		}
 		return handler(ctx, tx, copies)
 	})
-}
-
-// recoverAs turns a panic into an error, because one bad message must not end the service.
-func recoverAs(err *error) {
-	if cause := recover(); cause != nil {
-		*err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
-	}
 }
 
 func (c InboxConfig) validate(dialect Dialect) error {
@@ -215,8 +228,8 @@ func (c InboxConfig) validate(dialect Dialect) error {
 	default:
 		return fmt.Errorf("Isolation must be one of the four levels of standard SQL, not %s", c.Isolation)
 	}
-	if c.Timeout < time.Millisecond || c.Timeout > 24*time.Hour {
-		return fmt.Errorf("Timeout must be from 1ms to 24h, not %s", c.Timeout)
+	if err := validateTimeout(c.Timeout); err != nil {
+		return err
 	}
 	if insertOutbox[dialect] == "" {
 		return errors.New("the dialect must be checkback.PostgreSQL, checkback.MySQL or checkback.SQLite")

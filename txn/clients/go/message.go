@@ -31,7 +31,7 @@ type Message struct {
 	// Delay hides the message for at least this time from the commit. It is zero in a [Delivery].
 	Delay time.Duration
 	// OrderKey puts the topic's messages with this key into one queue, in the order of their commits. The key stays
-	// locked until the transaction ends. It takes up to 128 bytes, excludes a Delay, and is empty in a [Delivery].
+	// locked until the transaction ends. It takes up to 128 bytes, and excludes a Delay. A [Delivery] has its own field.
 	OrderKey string
 }
 
@@ -93,8 +93,9 @@ func newDelivery(message *wire.Message) Delivery {
 			Keys:       system.GetKeys(),
 			Properties: message.UserProperties,
 		},
-		ID:      system.GetMessageId(),
-		Born:    system.GetBornTimestamp().AsTime(),
-		Attempt: int(system.GetDeliveryAttempt()),
+		ID:       system.GetMessageId(),
+		Born:     system.GetBornTimestamp().AsTime(),
+		Attempt:  int(system.GetDeliveryAttempt()),
+		OrderKey: system.GetMessageGroup(),
 	}
 }

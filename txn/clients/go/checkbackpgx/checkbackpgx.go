@@ -51,6 +51,8 @@ func (t txAdapter) Query(ctx context.Context, query string, args []any, each fun
 	return rows.Err()
 }
 
+func (t txAdapter) Rollback(ctx context.Context) error { return t.tx.Rollback(ctx) }
+
 type poolAdapter struct{ pool *pgxpool.Pool }
 
 var isolationLevels = map[sql.IsolationLevel]pgx.TxIsoLevel{
