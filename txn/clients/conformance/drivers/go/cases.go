@@ -42,6 +42,9 @@ func (c command) option(name string) string {
 func (c command) run() error {
 	switch c.name {
 	case "consume":
+		if c.option("inbox") == "false" {
+			return c.startAtLeastOnceConsumer()
+		}
 		return c.db.consume(c)
 	case "close-consumer":
 		return closeConsumer()

@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -25,13 +26,9 @@ var conflictRuns atomic.Int32
 var closeConsumer func() error
 
 func openInbox[T any](c command, newInbox func(database, checkback.InboxConfig) (*checkback.Inbox[T], error)) (*checkback.Inbox[T], error) {
-	config := checkback.InboxConfig{Group: c.key}
+	config := checkback.InboxConfig{Group: c.key, Timeout: c.handlerTimeout()}
 	if c.option("isolation") == "serializable" {
 		config.Isolation = sql.LevelSerializable
-	}
-	config.Timeout = 10 * time.Minute
-	if seconds, err := strconv.Atoi(c.option("timeout")); err == nil {
-		config.Timeout = time.Duration(seconds) * time.Second
 	}
 	if c.option("shards") == "" {
 		return newInbox(c.db, config)
@@ -54,13 +51,14 @@ func openInbox[T any](c command, newInbox func(database, checkback.InboxConfig) 
 	})
 }
 
-func startConsumer[T any](
-	c command, newInbox func(database, checkback.InboxConfig) (*checkback.Inbox[T], error), wrap func(T) transaction,
-) error {
-	inbox, err := openInbox(c, newInbox)
-	if err != nil {
-		return err
+func (c command) handlerTimeout() time.Duration {
+	if seconds, err := strconv.Atoi(c.option("timeout")); err == nil {
+		return time.Duration(seconds) * time.Second
 	}
+	return 10 * time.Minute
+}
+
+func (c command) consumerConfig() checkback.ConsumerConfig {
 	config := checkback.ConsumerConfig{
 		Broker:  checkback.Broker{Address: *brokerAddress},
 		Topic:   *topic,
@@ -81,8 +79,37 @@ func startConsumer[T any](
 	if seconds, err := strconv.Atoi(c.option("invisible")); err == nil {
 		config.InvisibleDuration = time.Duration(seconds) * time.Second
 	}
+	if c.option("invisible") == "default" {
+		config.InvisibleDuration = 0
+	}
 	config.Tags = c.option("tags")
 	config.BatchSize, _ = strconv.Atoi(c.option("batch"))
+	return config
+}
+
+func (c command) startAtLeastOnceConsumer() error {
+	config := c.consumerConfig()
+	config.Timeout = c.handlerTimeout()
+	consumer, err := checkback.NewAtLeastOnceConsumer(c.ctx, c.key, config)
+	if err != nil {
+		return err
+	}
+	c.runUntilClosed(consumer.Close, func(ctx context.Context) {
+		consumer.Run(ctx, func(ctx context.Context, delivery checkback.Delivery) error {
+			return obeyWithoutTransaction(ctx, delivery, effectOf(delivery, config.Tags))
+		})
+	})
+	return nil
+}
+
+func startConsumer[T any](
+	c command, newInbox func(database, checkback.InboxConfig) (*checkback.Inbox[T], error), wrap func(T) transaction,
+) error {
+	inbox, err := openInbox(c, newInbox)
+	if err != nil {
+		return err
+	}
+	config := c.consumerConfig()
 	consumer, err := checkback.NewConsumer(c.ctx, inbox, config)
 	if err != nil {
 		return err
@@ -103,31 +130,41 @@ func startConsumer[T any](
 		}
 		go second.Run(c.ctx, handleOne)
 	}
-	ctx, cancel := context.WithCancel(c.ctx)
-	closed := make(chan error)
-	go func() {
+	c.runUntilClosed(consumer.Close, func(ctx context.Context) {
 		if config.BatchSize > 0 {
 			consumer.RunBatches(ctx, handleAll)
 		} else {
 			consumer.Run(ctx, handleOne)
 		}
-		closed <- consumer.Close()
+	})
+	return nil
+}
+
+func (c command) runUntilClosed(closeAfterRun func() error, run func(context.Context)) {
+	ctx, cancel := context.WithCancel(c.ctx)
+	closed := make(chan error)
+	go func() {
+		run(ctx)
+		closed <- closeAfterRun()
 	}()
 	closeConsumer = func() error {
 		cancel()
 		return <-closed
 	}
-	return nil
+}
+
+// effectOf shows which handler ran.
+func effectOf(delivery checkback.Delivery, tags string) string {
+	if tags == "" {
+		return string(delivery.Body)
+	}
+	return string(delivery.Body) + "-by-" + tags
 }
 
 func addEffects(ctx context.Context, tx transaction, deliveries []checkback.Delivery, tags string) error {
 	var bodies []string
 	for _, delivery := range deliveries {
-		body := string(delivery.Body)
-		if tags != "" {
-			// The effect shows which handler ran.
-			body += "-by-" + tags
-		}
+		body := effectOf(delivery, tags)
 		if err := obeyTestProperty(ctx, tx, delivery, body, len(deliveries)); err != nil {
 			return err
 		}
@@ -152,12 +189,6 @@ func obeyTestProperty(ctx context.Context, tx transaction, delivery checkback.De
 			stop(body)
 		}
 		return tx.exec(ctx, "UPDATE balance SET amount = amount + 1")
-	case "stop":
-		stop(body)
-	case "slow":
-		time.Sleep(2 * time.Second)
-	case "count":
-		fmt.Println(body, "ran")
 	case "increment":
 		amount, err := tx.queryInt(ctx, "SELECT amount FROM balance")
 		if err != nil {
@@ -177,8 +208,33 @@ func obeyTestProperty(ctx context.Context, tx transaction, delivery checkback.De
 		err := tx.insert(ctx, "effects", body)
 		<-ctx.Done()
 		return err
+	}
+	return obeyWithoutTransaction(ctx, delivery, body)
+}
+
+func obeyWithoutTransaction(ctx context.Context, delivery checkback.Delivery, body string) error {
+	_, isAllowed := allowed.Load(body)
+	switch delivery.Properties["test"] {
+	case "stop":
+		stop(body)
+	case "slow":
+		time.Sleep(2 * time.Second)
+	case "count":
+		fmt.Println(body, "ran")
+	case "idempotency-key":
+		fmt.Println(body, "key", delivery.IdempotencyKey())
+	case "retry-after":
+		fmt.Println(body, "attempt", delivery.Attempt)
+		if !isAllowed {
+			return checkback.RetryAfter(time.Second)
+		}
+	case "permanent":
+		if !isAllowed {
+			fmt.Println(body, "failed")
+			return checkback.Permanent(errors.New("the order is invalid"))
+		}
 	case "fail":
-		if _, ok := allowed.Load(body); !ok {
+		if !isAllowed {
 			fmt.Println(body, "failed")
 			return errBusiness
 		}
