@@ -2,7 +2,15 @@
 
 from ._broker import Broker
 from ._consumer import AsyncConsumer, Consumer
-from ._errors import CheckbackError, DatabaseUnavailableError, NoTransactionError, SetupError, TooOldError
+from ._errors import (
+    CheckbackError,
+    DatabaseUnavailableError,
+    NoTransactionError,
+    PermanentError,
+    RetryAfter,
+    SetupError,
+    TooOldError,
+)
 from ._inbox import AsyncInbox, BatchHandler, Inbox
 from ._message import Message
 from ._publisher import AsyncPublisher, Publisher
@@ -19,7 +27,9 @@ __all__ = [
     "Inbox",
     "Message",
     "NoTransactionError",
+    "PermanentError",
     "Publisher",
+    "RetryAfter",
     "SetupError",
     "TooOldError",
 ]

@@ -15,8 +15,10 @@ class Consumer:
     It starts at once, and raises CheckbackError if the broker rejects it. If the broker is unreachable, it connects
     in the background. A new group starts at the oldest message. At most `concurrency` handlers run at once.
 
-    A handler that raises is rolled back and logged. Its message comes again after `invisible_s` seconds, until the
-    group's retries are used up. With `ordered`, it comes again every second without limit, and its queue waits.
+    The messages of one order key run in their order. A handler that raises is rolled back and logged, and only its
+    key waits. Its message comes again by the group's retry policy, or after `invisible_s` seconds if you set that,
+    until the group's retries are used up. With `ordered`, it comes again every second without limit, and its queue
+    waits. A handler may also raise `RetryAfter` or `PermanentError`, or an error `from` one of them.
     While the database is unavailable, the consumer waits and uses up no retries.
     """
 
@@ -28,7 +30,7 @@ class Consumer:
         broker: Broker | None = None,
         concurrency: int = 4,
         ordered: bool = False,
-        invisible_s: float = 30,
+        invisible_s: float | None = None,
     ) -> None:
         if not isinstance(inbox, Inbox):
             raise TypeError("Consumer needs an Inbox: use AsyncConsumer for an AsyncInbox")
@@ -72,7 +74,7 @@ class AsyncConsumer:
         broker: Broker | None = None,
         concurrency: int = 4,
         ordered: bool = False,
-        invisible_s: float = 30,
+        invisible_s: float | None = None,
     ) -> None:
         if not isinstance(inbox, AsyncInbox):
             raise TypeError("AsyncConsumer needs an AsyncInbox: use Consumer for an Inbox")

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from . import _sql
 from ._connection import current_transaction, transaction_block
-from ._errors import CheckbackError, DatabaseUnavailableError, SetupError, TooOldError
+from ._errors import CheckbackError, DatabaseUnavailableError, HandlerTimeoutError, SetupError, TooOldError
 from ._sql import Parameters
 from ._statements import Statement, inbox_statements
 
@@ -47,6 +47,8 @@ class Call:
     expires_at: float = field(default_factory=lambda: time.monotonic() + _STEP_TIMEOUT_S)
     is_inserting: bool = False
     has_run_handler: bool = False
+    # The connection is lost or the commit is in doubt, so a failure need not be the handler's own.
+    may_be_outage: bool = False
     is_abandoned: bool = False
     has_ended: bool = False
 
@@ -141,6 +143,7 @@ class Database:
     async def commit_once(self, call: Call, rows: Sequence[Parameters], handler: Callable[[Any], object]) -> bool:
         """Returns False for a duplicate."""
         call.has_run_handler = False
+        call.may_be_outage = False
         call.expires_at = time.monotonic() + _STEP_TIMEOUT_S
         async with self._transaction(call) as transaction:
             await self._begin(transaction)
@@ -210,27 +213,33 @@ class Database:
             await transaction.write("guard")
         if call.is_abandoned:
             raise DatabaseUnavailableError("the database has responded too late")
-        deadline = time.monotonic() + self.timeout_s
-        call.expires_at = deadline + _STEP_TIMEOUT_S
-        call.has_run_handler = True
         allow_commit = await transaction.sql.forbid_commit()
         try:
-            result = handler(transaction.connection)
-            # If only one of inbox and handler is asynchronous, the inbox row could commit without the handler's writes.
-            if isawaitable(result) != self.is_async:
-                raise TypeError("use an `async def` handler with AsyncInbox, and a plain function otherwise")
-            if isawaitable(result):
-                await asyncio.wait_for(result, self.timeout_s)
+            await self._call_in_time(call, handler, transaction.connection)
         finally:
             allow_commit()
-            if time.monotonic() >= deadline:
-                raise CheckbackError(f"the handler has exceeded its timeout of {self.timeout_s} s (timeout_s)")
+        call.may_be_outage = True
         try:
             released = await transaction.write("release", *rows)
         except Exception as error:
             raise CheckbackError(f"{_ENDED_EARLY}: {error}") from error
         if transaction.dialect != "postgres" and released != len(rows):
             raise CheckbackError(_ENDED_EARLY)
+
+    async def _call_in_time(self, call: Call, handler: Callable[[Any], object], connection: Any) -> None:
+        deadline = time.monotonic() + self.timeout_s
+        call.expires_at = deadline + _STEP_TIMEOUT_S
+        call.has_run_handler = True
+        try:
+            result = handler(connection)
+            # If only one of inbox and handler is asynchronous, the inbox row could commit without the handler's writes.
+            if isawaitable(result) != self.is_async:
+                raise TypeError("use an `async def` handler with the Async classes, and a plain function otherwise")
+            if isawaitable(result):
+                await asyncio.wait_for(result, self.timeout_s)
+        finally:
+            if time.monotonic() >= deadline:
+                raise HandlerTimeoutError(f"the handler has exceeded its timeout of {self.timeout_s} s (timeout_s)")
 
     @asynccontextmanager
     async def _transaction(self, call: Call) -> AsyncIterator[_Transaction]:
@@ -248,8 +257,13 @@ class Database:
                     # After a switchover, only a new connection reaches the new primary.
                     if (is_read_only or isinstance(error, DatabaseUnavailableError)) and not call.has_run_handler:
                         await sql.discard_connections()
+                    if call.has_run_handler and not isinstance(error, HandlerTimeoutError):
+                        call.may_be_outage = is_read_only or not await _is_connected(sql)
                     raise
         except Exception as error:
+            if error is not failure and not isinstance(failure, HandlerTimeoutError):
+                # The commit or the rollback has failed.
+                call.may_be_outage = not _sql.has_code(error, _sql.REJECTED_DATA)
             # If the rollback fails too, its error would hide the cause.
             failure = failure or error
         else:
@@ -272,6 +286,15 @@ class Database:
             await asyncio.sleep(duration_s)
         else:
             time.sleep(duration_s)
+
+
+async def _is_connected(sql: _sql.Transaction) -> bool:
+    """The rollback cannot tell, because psycopg and Django swallow its error."""
+    try:
+        await sql.ping()
+    except Exception as error:
+        return _sql.has_code(error, _sql.FAILED_TRANSACTION)
+    return True
 
 
 def _explain(error: Exception) -> CheckbackError:

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import groupby
-from typing import Any, Literal
+from typing import Any
 
 from ._database import Call, Commit, Database, DuplicateInBatchError
+from ._delivery import Delivery, Scope, sort_by_shard
 from ._errors import CheckbackError, SetupError, TooOldError
 from ._inbox import NOT_COMMITTED, BaseInbox, BatchHandler, InboxEntry, commit
-from ._message import Message
 from ._worker import Worker
 
 _log = logging.getLogger("checkback")
@@ -28,20 +28,6 @@ _MAX_SUSPECTS = 1024
 _MAX_HUNG_CALLS_OF_A_MESSAGE = 2
 
 
-@dataclass(eq=False)
-class Delivery:
-    """`queue` is None unless the consumer is ordered. A postponed message returns without using an attempt."""
-
-    message: Message
-    queue: int | None
-    outcome: Literal["handled", "duplicate", "failed", "postponed"] = "postponed"
-    error: BaseException | None = None
-    return_delay_s: float = 1
-    has_started: bool = False
-    # The consumer has returned the message before its turn.
-    is_withdrawn: bool = False
-
-
 @dataclass
 class _Round:
     """The state of one call of `Dispatcher.deliver`. The unconfirmed commits are all in one database."""
@@ -50,22 +36,33 @@ class _Round:
     entries: dict[Delivery, InboxEntry] = field(default_factory=dict)
     batches: deque[list[Delivery]] = field(default_factory=deque)
     unconfirmed: dict[Delivery, Commit] = field(default_factory=dict)
-    stopped_queues: set[int | None] = field(default_factory=set)
+    stopped_scopes: set[Scope] = field(default_factory=set)
 
     def database(self, delivery: Delivery) -> Database | None:
         return self.entries[delivery].database if delivery in self.entries else None
 
     def start(self, delivery: Delivery) -> bool:
         if delivery.is_withdrawn:
-            self.stop_queue(delivery)
-        elif delivery.queue not in self.stopped_queues:
+            self.stop_scope(delivery)
+        elif delivery.scope not in self.stopped_scopes:
             delivery.has_started = True
             return True
         return False
 
-    def stop_queue(self, delivery: Delivery) -> None:
-        if delivery.queue is not None:
-            self.stopped_queues.add(delivery.queue)
+    def stop_scope(self, delivery: Delivery) -> None:
+        if delivery.scope is not None:
+            self.stopped_scopes.add(delivery.scope)
+
+    def fail(self, delivery: Delivery, error: BaseException | None) -> None:
+        delivery.outcome = "failed"
+        delivery.error = error
+        self.stop_scope(delivery)
+
+    def can_share_confirmation(self, batch: list[Delivery]) -> bool:
+        # If a failover has lost a message's commit, the next one of its scope must not commit first.
+        scopes = {delivery.scope for delivery in batch if delivery.scope is not None}
+        database = self.database(batch[0])
+        return all(self.database(it) is database and it.scope not in scopes for it in self.unconfirmed)
 
 
 class Dispatcher:
@@ -78,7 +75,7 @@ class Dispatcher:
         self._inbox = inbox
         self._new_worker = new_worker
         self._outages: dict[Database, tuple[float, asyncio.Task[None]]] = {}
-        # The ids of the messages that have failed once, and are being tried again.
+        # The ids of the messages whose failure may have been an outage, and that are being tried again.
         self._suspects: deque[str] = deque(maxlen=_MAX_SUSPECTS)
         self._hung_calls: dict[Call, str] = {}
         # The start and the end of each database's last outage.
@@ -94,16 +91,12 @@ class Dispatcher:
         """Sets the outcome of each delivery."""
         state = _Round(worker)
         await self._partition(state, deliveries)
-        is_ordered = deliveries[0].queue is not None
         while state.batches:
             batch = [delivery for delivery in state.batches.popleft() if state.start(delivery)]
             if batch and not stopping.is_set():
                 await self._commit(state, batch)
-            if state.unconfirmed:
-                database = state.database(next(iter(state.unconfirmed)))
-                # If a failover has lost an ordered message's commit, its successor must not commit first.
-                if is_ordered or not state.batches or state.database(state.batches[0][0]) is not database:
-                    await self._confirm(state)
+            if state.unconfirmed and not (state.batches and state.can_share_confirmation(state.batches[0])):
+                await self._confirm(state)
 
     async def _partition(self, state: _Round, deliveries: list[Delivery]) -> None:
         async def find_entries(_: Call) -> dict[Delivery, InboxEntry]:
@@ -117,8 +110,7 @@ class Dispatcher:
 
         # The user's functions for the key and the shard may block.
         state.entries = await state.worker.run(Call(), find_entries)
-        if deliveries[0].queue is None:
-            deliveries = sorted(deliveries, key=lambda delivery: id(state.database(delivery)))
+        deliveries = sort_by_shard(deliveries, lambda delivery: id(state.database(delivery)))
         for database, group in groupby(deliveries, state.database):
             run = list(group)
             size = self.handler.size if database else 1
@@ -127,14 +119,14 @@ class Dispatcher:
     async def _commit(self, state: _Round, batch: list[Delivery]) -> None:
         database = state.database(batch[0])
         if database is None:
-            batch[0].outcome = "failed"
-            return state.stop_queue(batch[0])
+            return state.fail(batch[0], batch[0].error)
         if database in self._outages:
             return self._postpone(state, database, batch)
         self._hung_calls = {call: id for call, id in self._hung_calls.items() if not call.has_ended}
         hung_ids = list(self._hung_calls.values())
         if any(hung_ids.count(delivery.message.id) >= _MAX_HUNG_CALLS_OF_A_MESSAGE for delivery in batch):
-            return self._retry_or_fail(state, batch, CheckbackError("earlier calls of the handler have not returned"))
+            hung = CheckbackError("earlier calls of the handler have not returned")
+            return self._retry_or_fail(state, batch, hung, may_be_outage=False)
         call = Call()
         entries = [state.entries[delivery] for delivery in batch]
         try:
@@ -150,7 +142,7 @@ class Dispatcher:
                 if call.has_run_handler:
                     self._hung_calls[call] = batch[0].message.id
             if call.has_run_handler or isinstance(error, DuplicateInBatchError | TooOldError):
-                return self._retry_or_fail(state, batch, error)
+                return self._retry_or_fail(state, batch, error, may_be_outage=call.may_be_outage)
             self._begin_outage(database, error)
             return self._postpone(state, database, batch)
         state.unconfirmed.update(dict.fromkeys(batch, committed))
@@ -174,20 +166,20 @@ class Dispatcher:
             else:
                 missing.append(delivery)
         if missing:
-            self._retry_or_fail(state, missing, CheckbackError(NOT_COMMITTED))
+            self._retry_or_fail(state, missing, CheckbackError(NOT_COMMITTED), may_be_outage=True)
 
-    def _retry_or_fail(self, state: _Round, batch: list[Delivery], error: Exception) -> None:
+    def _retry_or_fail(self, state: _Round, batch: list[Delivery], error: Exception, *, may_be_outage: bool) -> None:
         delivery = batch[0]
         if len(batch) > 1:
             size = min(-(-len(batch) // 2), self.handler.size)
             state.batches.extendleft(batch[start : start + size] for start in reversed(range(0, len(batch), size)))
         elif delivery.message.id in self._suspects:
             self._suspects.remove(delivery.message.id)
-            delivery.outcome = "failed"
-            delivery.error = error
-            state.stop_queue(delivery)
+            state.fail(delivery, error)
+        elif not may_be_outage:
+            state.fail(delivery, error)
         else:
-            # The connection may have died in the handler or the commit. Only another try tells that from a bad message.
+            # Only another try tells an outage from a message that breaks its connection or its commit.
             _log.warning("message %s failed and is tried again at once: %r", delivery.message.id, error)
             self._suspects.append(delivery.message.id)
             state.batches.appendleft(batch)
@@ -195,7 +187,7 @@ class Dispatcher:
     def _postpone(self, state: _Round, database: Database, batch: list[Delivery]) -> None:
         for delivery in batch:
             delivery.return_delay_s = self._backoff_s(database, _MAX_RETURN_DELAY_S)
-            state.stop_queue(delivery)
+            state.stop_scope(delivery)
 
     def _begin_outage(self, database: Database, error: Exception) -> None:
         if database not in self._outages:

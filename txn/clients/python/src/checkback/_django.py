@@ -1,5 +1,6 @@
 """Runs the contract's statements on a connection of Django."""
 
+from contextlib import closing
 from typing import Any
 
 from django.db.transaction import on_commit
@@ -32,6 +33,11 @@ class DjangoTransaction(Transaction):
         with self._connection.cursor() as cursor:
             cursor.execute(to_pyformat(statement), parameters)
             return cursor.fetchall()
+
+    async def ping(self) -> None:
+        # Django's cursor rejects all statements once `atomic()` is marked for a rollback.
+        with closing(self._connection.connection.cursor()) as cursor:
+            cursor.execute("SELECT 1")
 
     async def discard_connections(self) -> None:
         if getattr(self._connection, "pool", None):

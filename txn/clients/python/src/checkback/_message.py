@@ -46,6 +46,7 @@ class Message:
     properties: Mapping[str, str] = field(default_factory=dict)
     delivery_attempt: int = 1
     born_ms: int = 0
+    order_key: str | None = None
 
     def decode(self, kind: type[T]) -> T:
         """Reads the JSON body as a Pydantic model, a dataclass or any other type that Pydantic knows.

@@ -6,7 +6,7 @@ from functools import lru_cache
 from importlib.resources import files
 from typing import Any, Literal, Protocol
 
-from ._errors import SetupError
+from ._errors import SetupError, causes
 
 Dialect = Literal["postgres", "mysql", "sqlite"]
 Isolation = Literal["read committed", "repeatable read", "serializable"]
@@ -35,6 +35,10 @@ class Transaction(Protocol):
     async def flush(self) -> None:
         """Sends the updates that an ORM has deferred."""
         return None
+
+    async def ping(self) -> None:
+        """Raises if the connection is lost. On PostgreSQL, it may also raise FAILED_TRANSACTION."""
+        await self.select("SELECT 1", {})
 
     async def discard_connections(self) -> None:
         """Closes an inbox's connection, and the idle ones of its pool if the library can do that."""
@@ -68,11 +72,16 @@ INSERT_MYSQL_ORDERED_OUTBOX = f"""INSERT INTO checkback_outbox ({_OUTBOX_COLUMNS
 MISSING_TABLE = ("42P01", 1146)
 READ_ONLY = ("25006", 1290, 1792, 1836)
 TRANSACTION_IN_PROGRESS = ("25001", 1568)
+FAILED_TRANSACTION = ("25P02",)
+# A value or a constraint is at fault. An ORM's deferred writes raise these in the commit.
+REJECTED_DATA: tuple[str | int, ...] = (
+    *("22", "23"),
+    *(1048, 1062, 1264, 1364, 1366, 1406, 1451, 1452, 3819, 4025),
+    *(f"SQLITE_CONSTRAINT_{kind}" for kind in ("CHECK", "FOREIGNKEY", "NOTNULL", "PRIMARYKEY", "UNIQUE")),
+)
 _CONFLICT = ("40001", "40P01", 1213, 1020, 3101)
 # The statement or a privilege is at fault. These are classes of SQLSTATEs.
 _REJECTED_STATEMENT = ("0A", "22", "3F", "42", 1044, 1054, 1064, 1142, 1146, "SQLITE_ERROR")
-# A chain of causes can be a cycle.
-_MAX_CAUSES = 10
 
 
 def has_code(error: BaseException, codes: tuple[str | int, ...]) -> bool:
@@ -90,18 +99,15 @@ def is_setup_error(error: BaseException) -> bool:
     return is_bug or has_code(error, _REJECTED_STATEMENT)
 
 
-def _codes(error: BaseException | None) -> Iterator[object]:
+def _codes(error: BaseException) -> Iterator[object]:
     # Django, SQLAlchemy and handlers wrap the errors of the driver.
-    for _ in range(_MAX_CAUSES):
-        if error is None:
-            return
-        yield from (getattr(error, name, None) for name in ("sqlstate", "pgcode", "sqlite_errorname"))
-        match error.args:
+    for cause in causes(error):
+        yield from (getattr(cause, name, None) for name in ("sqlstate", "pgcode", "sqlite_errorname"))
+        match cause.args:
             case (int(number), _, *_):  # MySQL's drivers
                 yield number
             case ({"C": str(state)},):  # pg8000
                 yield state
-        error = error.__cause__
 
 
 def dialect_of(name: str) -> Dialect:

@@ -39,6 +39,11 @@ class SqlAlchemyTransaction(Transaction):
     async def flush(self) -> None:
         await self._with_sync_owner(_flush)
 
+    async def ping(self) -> None:
+        # A failed flush has ended the transaction, so no statement can run. The rollback raises any later loss.
+        if self._connection is None or self._connection.invalidated or self._connection.closed:
+            raise CheckbackError("the connection is lost")
+
     async def discard_connections(self) -> None:
         await self._run(_discard)
 

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import time
-import traceback
 from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
@@ -12,10 +11,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ._broker import Broker
-from ._dispatcher import Delivery, Dispatcher
+from ._delivery import Delivery, Scope, repeated_and_successors
+from ._dispatcher import Dispatcher
 from ._errors import BrokerUnreachableError, CheckbackError
 from ._inbox import MAX_BATCH_SIZE, BaseInbox, as_batch_handler
 from ._message import Message
+from ._outcomes import DEFAULT_INVISIBLE_S, MAX_INVISIBLE_S, report_of
 from ._worker import Worker
 
 if TYPE_CHECKING:
@@ -32,12 +33,8 @@ _MAX_QUEUE_TIME_S = 1
 # `close` waits this much longer than a handler's timeout, for the commit, its confirmation and the acknowledgement.
 _CLOSE_MARGIN_S = 10
 _HEARTBEAT_INTERVAL_S = 10
-# The pause after a failure of the broker or of an ordered message.
+# The pause after a failure of the broker.
 _BACKOFF_S = 1
-# The longest invisible duration that the broker accepts.
-_MAX_INVISIBLE_S = 12 * 3600
-# The broker keeps this much of a handler's error.
-_MAX_ERROR_BYTES = 1024
 # The broker passes these as user properties, because the checkers of official clients read them.
 _BROKER_PROPERTIES = ("__transactionId__", "TRANSACTION_CHECK_TIMES")
 
@@ -58,14 +55,13 @@ class Subscription:
     handlers: Mapping[str, Any]
     concurrency: int
     ordered: bool
-    invisible_s: float
+    explicit_invisible_s: float | None
     _dispatchers: dict[str, Dispatcher] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        if not self.handlers or self.concurrency < 1 or not 1 <= self.invisible_s <= _MAX_INVISIBLE_S:
-            raise ValueError(
-                f"a consumer needs a handler, concurrency >= 1, and 1 <= invisible_s <= {_MAX_INVISIBLE_S}"
-            )
+        self.invisible_s = DEFAULT_INVISIBLE_S if self.explicit_invisible_s is None else self.explicit_invisible_s
+        if not self.handlers or self.concurrency < 1 or not 1 <= self.invisible_s <= MAX_INVISIBLE_S:
+            raise ValueError(f"a consumer needs a handler, concurrency >= 1, and 1 <= invisible_s <= {MAX_INVISIBLE_S}")
         self.group = self.inbox.group
         self.topics = list(self.handlers)
         self._transport: Transport | None = None
@@ -171,9 +167,7 @@ class Subscription:
                 await self._pause(_BACKOFF_S)
 
     async def _receive(self, topic: str, count: int) -> list[_Receipt]:
-        headers = {"x-checkback-consume-from": "first"}
-        if self.ordered:
-            headers["x-checkback-consume-order"] = "true"
+        headers = {"x-checkback-consume-from": "first", "x-checkback-consume-order": "true" if self.ordered else "key"}
         responses = await self._call(
             "ReceiveMessage",
             min_timeout_s=_LONG_POLL_S + self.broker.request_timeout_s,
@@ -187,15 +181,16 @@ class Subscription:
         receipts = []
         for received in (response.message for response in responses if response.HasField("message")):
             system = received.system_properties
-            queue = system.queue_id if self.ordered else None
-            receipts.append(_Receipt(Delivery(_to_message(topic, received), queue), system))
+            message = _to_message(topic, received)
+            receipts.append(_Receipt(Delivery(message, system.queue_id if self.ordered else message.order_key), system))
         return receipts
 
     async def _deliver(self, dispatcher: Dispatcher, receipts: list[_Receipt]) -> float:
         """Returns the handling time in seconds."""
         # A message that has come again may be one that kills the process. It runs alone while the others of its
         # kind are suspended, so that they do not become dead letters with it.
-        repeated = [it for it in receipts if it.delivery.message.delivery_attempt > 1 and not self.ordered]
+        alone = [] if self.ordered else repeated_and_successors([receipt.delivery for receipt in receipts])
+        repeated = [receipt for receipt in receipts if receipt.delivery in alone]
         fresh = [receipt for receipt in receipts if receipt not in repeated]
         # A change of the invisible time replaces the receipt handle, so only one task at a time may use a receipt.
         lock = asyncio.Lock()
@@ -209,15 +204,20 @@ class Subscription:
         # Otherwise a quick topic would handle only one message for each call of another topic's slow handler.
         began = time.monotonic()
         withdrawals = asyncio.create_task(self._withdraw(receipts, lock))
+        stopped: set[Scope] = set()
         try:
             for part in filter(None, [fresh, *([receipt] for receipt in repeated)]):
-                async with lock:
-                    if part[0].is_suspended and not part[0].delivery.is_withdrawn:
-                        await self._hide(part[0], self.invisible_s, suspend=False)
-                try:
-                    await dispatcher.deliver([receipt.delivery for receipt in part], worker, self._closing)
-                except Exception:
-                    _log.exception("group %s cannot start its handler", self.group)
+                deliveries = [receipt.delivery for receipt in part]
+                # Only the first part has several messages, and no scope is stopped before it.
+                if deliveries[0].scope not in stopped:
+                    async with lock:
+                        if part[0].is_suspended and not part[0].delivery.is_withdrawn:
+                            await self._hide(part[0], self.invisible_s, suspend=False)
+                    try:
+                        await dispatcher.deliver(deliveries, worker, self._closing)
+                    except Exception:
+                        _log.exception("group %s cannot start its handler", self.group)
+                stopped.update(it.scope for it in deliveries if it.scope is not None and not it.is_finished)
                 async with lock:
                     await self._settle([receipt for receipt in part if not receipt.delivery.is_withdrawn])
         finally:
@@ -246,44 +246,47 @@ class Subscription:
                 await asyncio.gather(*(self._hide(it, self.invisible_s, suspend=it.is_suspended) for it in held))
 
     async def _settle(self, receipts: list[_Receipt]) -> None:
-        calls = []
-        entries = []
-        for receipt in receipts:
-            delivery = receipt.delivery
-            message = delivery.message
-            if delivery.outcome == "postponed":
-                calls.append(self._hide(receipt, delivery.return_delay_s, suspend=True))
-            elif delivery.outcome == "failed":
-                place = f"queue {receipt.system.queue_id}, offset {receipt.system.queue_offset}"
-                name = f"{message.id} of {message.topic} ({place}, attempt {message.delivery_attempt})"
-                _log.error("message %s was not handled by group %s", name, self.group, exc_info=delivery.error)
-                delay_s = _BACKOFF_S if self.ordered else self.invisible_s
-                calls.append(self._hide(receipt, delay_s, suspend=self.ordered, failure=delivery.error))
-            else:
-                details = {"checkback_message": message, "checkback_outcome": delivery.outcome}
-                _log.debug("message %s of %s: %s", message.id, message.topic, delivery.outcome, extra=details)
-                entries.append({"message_id": message.id, "receipt_handle": receipt.system.receipt_handle})
-        if entries:
-            calls.append(self._acknowledge(message.topic, entries))
-        await asyncio.gather(*calls)
+        # The broker must know that a key's earlier messages are finished before it hears of a failure.
+        if finished := [receipt for receipt in receipts if receipt.delivery.is_finished]:
+            await self._acknowledge(finished)
+        await asyncio.gather(*(self._give_back(receipt) for receipt in receipts if not receipt.delivery.is_finished))
         self._receipts.difference_update(receipts)
 
-    async def _acknowledge(self, topic: str, entries: list[dict[str, str]]) -> None:
+    async def _give_back(self, receipt: _Receipt) -> None:
+        delivery = receipt.delivery
+        if delivery.outcome == "postponed":
+            return await self._hide(receipt, delivery.return_delay_s, suspend=True)
+        report = report_of(delivery.error, ordered=self.ordered, invisible_s=self.explicit_invisible_s)
+        if report.outcome != "later":
+            message = delivery.message
+            place = f"queue {receipt.system.queue_id}, offset {receipt.system.queue_offset}"
+            name = f"{message.id} of {message.topic} ({place}, attempt {message.delivery_attempt})"
+            _log.error("message %s was not handled by group %s", name, self.group, exc_info=delivery.error)
+        await self._hide(receipt, report.duration_s, suspend=report.suspend, headers=report.headers())
+
+    async def _acknowledge(self, receipts: list[_Receipt]) -> None:
+        topic = receipts[0].delivery.message.topic
+        entries = []
+        for receipt in receipts:
+            message = receipt.delivery.message
+            details = {"checkback_message": message, "checkback_outcome": receipt.delivery.outcome}
+            _log.debug("message %s of %s: %s", message.id, topic, receipt.delivery.outcome, extra=details)
+            entries.append({"message_id": message.id, "receipt_handle": receipt.system.receipt_handle})
         try:
             await self._call("AckMessage", topic={"name": topic}, entries=entries)
         except CheckbackError as error:
             _log.warning("group %s cannot acknowledge messages of %s: %s", self.group, topic, error)
 
     async def _hide(
-        self, receipt: _Receipt, duration_s: float, *, suspend: bool, failure: BaseException | None = None
+        self, receipt: _Receipt, duration_s: float, *, suspend: bool, headers: Mapping[str, str | bytes] | None = None
     ) -> None:
-        """Makes the message invisible for `duration_s` from now, and reports the failure of its handler."""
+        """Makes the message invisible for `duration_s` from now."""
         message = receipt.delivery.message
         receipt.is_suspended = suspend
         try:
             responses = await self._call(
                 "ChangeInvisibleDuration",
-                headers=None if failure is None else {"x-checkback-error-bin": _describe(failure)},
+                headers=headers,
                 topic={"name": message.topic},
                 message_id=message.id,
                 receipt_handle=receipt.system.receipt_handle,
@@ -303,13 +306,6 @@ class Subscription:
             await asyncio.wait_for(self._closing.wait(), duration_s)
 
 
-def _describe(error: BaseException) -> bytes:
-    """Returns the error's type and message. The broker replaces a character that the limit has cut."""
-    # Unlike `str`, this does not raise if the error's `__str__` does.
-    text = "".join(traceback.format_exception_only(type(error), error))
-    return text.strip().encode(errors="replace")[:_MAX_ERROR_BYTES]
-
-
 def _duration(seconds: float) -> dict[str, int]:
     return {"seconds": int(seconds), "nanos": int(seconds % 1 * 10**9)}
 
@@ -325,4 +321,5 @@ def _to_message(topic: str, received: Any) -> Message:
         properties={name: value for name, value in received.user_properties.items() if name not in _BROKER_PROPERTIES},
         delivery_attempt=system.delivery_attempt or 1,
         born_ms=system.born_timestamp.seconds * 1000 + system.born_timestamp.nanos // 10**6,
+        order_key=system.message_group or None,
     )

@@ -21,7 +21,7 @@ class Command(BaseCommand):
         parser.add_argument("group")
         parser.add_argument("--concurrency", type=int, default=4, help="the most handlers that run at once")
         parser.add_argument("--ordered", action="store_true", help="handle each queue's messages in order")
-        parser.add_argument("--invisible-s", type=float, default=30, help="seconds until a failed message comes again")
+        parser.add_argument("--invisible-s", type=float, help="retry after these seconds, not by the group's policy")
 
     def handle(self, group: str, **options: Any) -> None:
         handlers = _handlers(group)
