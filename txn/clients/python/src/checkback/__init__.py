@@ -1,7 +1,7 @@
 """Publishes a message if and only if a database transaction commits, and handles each received message once."""
 
 from ._broker import Broker
-from ._consumer import AsyncConsumer, Consumer
+from ._consumer import AsyncAtLeastOnceConsumer, AsyncConsumer, AtLeastOnceConsumer, Consumer
 from ._errors import (
     CheckbackError,
     DatabaseUnavailableError,
@@ -16,9 +16,11 @@ from ._message import Message
 from ._publisher import AsyncPublisher, Publisher
 
 __all__ = [
+    "AsyncAtLeastOnceConsumer",
     "AsyncConsumer",
     "AsyncInbox",
     "AsyncPublisher",
+    "AtLeastOnceConsumer",
     "BatchHandler",
     "Broker",
     "CheckbackError",

@@ -1,12 +1,14 @@
-"""Passes a subscription's messages through an inbox, in threads or on the caller's event loop."""
+"""Passes a subscription's messages to handlers, in threads or on the caller's event loop."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
+from ._at_least_once import NoInbox, without_connection
 from ._broker import Broker
-from ._inbox import AsyncInbox, BatchHandler, ConnectionT, Inbox
+from ._inbox import DEFAULT_TIMEOUT_S, AsyncInbox, BatchHandler, ConnectionT, Inbox
 from ._message import Message
 from ._subscription import Subscription
+from ._tags import Tags
 
 
 class Consumer:
@@ -14,6 +16,7 @@ class Consumer:
 
     It starts at once, and raises CheckbackError if the broker rejects it. If the broker is unreachable, it connects
     in the background. A new group starts at the oldest message. At most `concurrency` handlers run at once.
+    `tags` selects messages, as in "paid || refunded". It applies to all topics, unless it maps topics to expressions.
 
     The messages of one order key run in their order. A handler that raises is rolled back and logged, and only its
     key waits. Its message comes again by the group's retry policy, or after `invisible_s` seconds if you set that,
@@ -29,12 +32,16 @@ class Consumer:
         *,
         broker: Broker | None = None,
         concurrency: int = 4,
+        tags: Tags = "*",
         ordered: bool = False,
         invisible_s: float | None = None,
     ) -> None:
         if not isinstance(inbox, Inbox):
             raise TypeError("Consumer needs an Inbox: use AsyncConsumer for an AsyncInbox")
-        self._subscription = Subscription(broker or Broker(), inbox, handlers, concurrency, ordered, invisible_s)
+        self._subscription = Subscription(broker or Broker(), inbox, handlers, concurrency, ordered, invisible_s, tags)
+        self._start()
+
+    def _start(self) -> None:
         try:
             self._subscription.start(None).result()
         except BaseException:
@@ -73,12 +80,13 @@ class AsyncConsumer:
         *,
         broker: Broker | None = None,
         concurrency: int = 4,
+        tags: Tags = "*",
         ordered: bool = False,
         invisible_s: float | None = None,
     ) -> None:
         if not isinstance(inbox, AsyncInbox):
             raise TypeError("AsyncConsumer needs an AsyncInbox: use Consumer for an Inbox")
-        self._subscription = Subscription(broker or Broker(), inbox, handlers, concurrency, ordered, invisible_s)
+        self._subscription = Subscription(broker or Broker(), inbox, handlers, concurrency, ordered, invisible_s, tags)
 
     async def start(self) -> None:
         """Raises CheckbackError if the broker rejects the consumer, but not if it is unreachable."""
@@ -104,3 +112,48 @@ class AsyncConsumer:
 
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
+
+
+class AtLeastOnceConsumer(Consumer):
+    """A `Consumer` without a database, for calls to partners. A handler gets only the message.
+
+    It may get a message twice, so pass `message.idempotency_key` to the partner. A handler that runs for longer than
+    `timeout_s` has failed, but its thread is not interrupted.
+    """
+
+    def __init__(
+        self,
+        group: str,
+        handlers: Mapping[str, Callable[[Message], object]],
+        *,
+        broker: Broker | None = None,
+        concurrency: int = 4,
+        tags: Tags = "*",
+        ordered: bool = False,
+        invisible_s: float | None = None,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
+    ) -> None:
+        inbox = NoInbox(group, timeout_s, is_async=False)
+        adapted = without_connection(handlers)
+        self._subscription = Subscription(broker or Broker(), inbox, adapted, concurrency, ordered, invisible_s, tags)
+        self._start()
+
+
+class AsyncAtLeastOnceConsumer(AsyncConsumer):
+    """An `AtLeastOnceConsumer` for asyncio. It cancels a handler that runs for longer than `timeout_s`."""
+
+    def __init__(
+        self,
+        group: str,
+        handlers: Mapping[str, Callable[[Message], Awaitable[object]]],
+        *,
+        broker: Broker | None = None,
+        concurrency: int = 4,
+        tags: Tags = "*",
+        ordered: bool = False,
+        invisible_s: float | None = None,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
+    ) -> None:
+        inbox = NoInbox(group, timeout_s, is_async=True)
+        adapted = without_connection(handlers)
+        self._subscription = Subscription(broker or Broker(), inbox, adapted, concurrency, ordered, invisible_s, tags)

@@ -14,6 +14,7 @@ from ._database import Call, Commit, Database, DuplicateInBatchError
 from ._delivery import Delivery, Scope, sort_by_shard
 from ._errors import CheckbackError, SetupError, TooOldError
 from ._inbox import NOT_COMMITTED, BaseInbox, BatchHandler, InboxEntry, commit
+from ._tags import require_selected
 from ._worker import Worker
 
 _log = logging.getLogger("checkback")
@@ -69,10 +70,11 @@ class Dispatcher:
     """Passes the messages of one topic to its handler. All methods run on the transport's event loop."""
 
     def __init__(
-        self, inbox: BaseInbox[Any], handler: BatchHandler[Any, object], new_worker: Callable[[], Worker]
+        self, inbox: BaseInbox[Any], handler: BatchHandler[Any, object], tags: str, new_worker: Callable[[], Worker]
     ) -> None:
         self.handler = handler
         self._inbox = inbox
+        self._tags = tags
         self._new_worker = new_worker
         self._outages: dict[Database, tuple[float, asyncio.Task[None]]] = {}
         # The ids of the messages whose failure may have been an outage, and that are being tried again.
@@ -103,6 +105,7 @@ class Dispatcher:
             entries = {}
             for delivery in deliveries:
                 try:
+                    require_selected(self._tags, delivery.message.tag)
                     entries[delivery] = self._inbox._entry(delivery.message)
                 except Exception as error:
                     delivery.error = error

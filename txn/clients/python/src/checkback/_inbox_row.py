@@ -2,12 +2,11 @@
 
 import re
 import time
-import zlib
 from collections.abc import Callable
 from hashlib import sha256
 
 from ._errors import CheckbackError
-from ._message import DELAY_PROPERTY, Message
+from ._message import DELAY_PROPERTY, Message, fingerprint
 from ._sql import Parameters
 
 BusinessKey = Callable[[Message], str]
@@ -18,7 +17,8 @@ _MAX_BIGINT = 2**63 - 1
 
 
 def inbox_row(group: str, message: Message, business_key: BusinessKey | None) -> Parameters:
-    identity = f"{message.id}#{_fingerprint(message):08x}".encode()
+    checksum = fingerprint(" ".join(message.keys), message.body)
+    identity = f"{message.id}#{checksum:08x}".encode()
     key = (business_key(message) or "").encode() if business_key else identity
     if not key or not message.id:
         raise CheckbackError(f"message {message.id!r} of {message.topic} has no id or no key for the inbox")
@@ -59,8 +59,3 @@ def _born_ms_with_delay(message: Message) -> int:
     if not delay or int(delay[1]) > _MAX_BIGINT:
         return message.born_ms
     return min(message.born_ms + int(delay[1]), _MAX_BIGINT)
-
-
-def _fingerprint(message: Message) -> int:
-    checksums = sorted({zlib.crc32(key.encode()) for key in " ".join(message.keys).split(" ") if key})
-    return zlib.crc32(b"".join(checksum.to_bytes(4, "big") for checksum in checksums), zlib.crc32(message.body))

@@ -2,6 +2,7 @@
 
 import json
 import re
+import zlib
 from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass, field, is_dataclass, replace
 from datetime import date, timedelta
@@ -48,12 +49,25 @@ class Message:
     born_ms: int = 0
     order_key: str | None = None
 
+    @property
+    def idempotency_key(self) -> str:
+        """A key that all deliveries of this message share, in every language. Pass it to a partner."""
+        # Apache's Java client may reuse an id for another message.
+        names = "\n".join([self.topic, self.tag or "", " ".join(self.keys)])
+        return f"{self.id}-{fingerprint(names, self.body):08x}"
+
     def decode(self, kind: type[T]) -> T:
         """Reads the JSON body as a Pydantic model, a dataclass or any other type that Pydantic knows.
 
         Raises `pydantic.ValidationError`, which is a ValueError.
         """
         return cast(T, _adapter(cast(Hashable, kind)).validate_json(self.body))
+
+
+def fingerprint(keys: str, body: bytes) -> int:
+    """The checksum that the SQL contract defines. Spaces separate the keys."""
+    checksums = sorted({zlib.crc32(key.encode()) for key in keys.split(" ") if key})
+    return zlib.crc32(b"".join(checksum.to_bytes(4, "big") for checksum in checksums), zlib.crc32(body))
 
 
 def without_delay(message: Message) -> Message:

@@ -17,6 +17,7 @@ from ._errors import BrokerUnreachableError, CheckbackError
 from ._inbox import MAX_BATCH_SIZE, BaseInbox, as_batch_handler
 from ._message import Message
 from ._outcomes import DEFAULT_INVISIBLE_S, MAX_INVISIBLE_S, report_of
+from ._tags import Tags, expressions_by_topic, register_filters, unregister_filters
 from ._worker import Worker
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ class Subscription:
     concurrency: int
     ordered: bool
     explicit_invisible_s: float | None
+    tags: Tags
     _dispatchers: dict[str, Dispatcher] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -64,6 +66,7 @@ class Subscription:
             raise ValueError(f"a consumer needs a handler, concurrency >= 1, and 1 <= invisible_s <= {MAX_INVISIBLE_S}")
         self.group = self.inbox.group
         self.topics = list(self.handlers)
+        self._expressions = expressions_by_topic(self.tags, self.topics)
         self._transport: Transport | None = None
         self._closing = asyncio.Event()
         self._workers: list[Worker] = []
@@ -86,7 +89,9 @@ class Subscription:
         self._transport = Transport(self.broker, self.group)
         new_worker = partial(Worker, handler_loop, set())
         for topic, handler in self.handlers.items():
-            self._dispatchers[topic] = Dispatcher(self.inbox._of_topic(topic), as_batch_handler(handler), new_worker)
+            inbox = self.inbox._of_topic(topic)
+            tags = self._expressions[topic]
+            self._dispatchers[topic] = Dispatcher(inbox, as_batch_handler(handler), tags, new_worker)
         for _ in range(self.concurrency):
             self._workers.append(new_worker())
             self._idle_workers.put_nowait(self._workers[-1])
@@ -98,10 +103,12 @@ class Subscription:
         if self._transport and self._transport.is_running():
             self._transport.submit(self._drain(timeout_s)).result()
             self._transport.close()
+            unregister_filters(self._transport)
             for worker in self._workers:
                 worker.close()
 
     async def _start(self, transport: "Transport") -> None:
+        register_filters(transport, self.broker.address, self.group, self._expressions)
         try:
             await self._register(transport)
         except BrokerUnreachableError as error:
@@ -145,7 +152,7 @@ class Subscription:
     async def _heartbeat(self) -> None:
         # The broker needs the filters before the first receive. Otherwise a member with tags could skip messages.
         for topic in self.topics:
-            headers = {"x-checkback-topic": topic, "x-checkback-tags-bin": b"*"}
+            headers = {"x-checkback-topic": topic, "x-checkback-tags-bin": self._expressions[topic].encode()}
             await self._call("Heartbeat", headers=headers, client_type="SIMPLE_CONSUMER")
 
     async def _consume(self, topic: str) -> None:
@@ -173,7 +180,7 @@ class Subscription:
             min_timeout_s=_LONG_POLL_S + self.broker.request_timeout_s,
             headers=headers,
             message_queue={"topic": {"name": topic}},
-            filter_expression={"type": "TAG", "expression": "*"},
+            filter_expression={"type": "TAG", "expression": self._expressions[topic]},
             batch_size=count,
             invisible_duration=_duration(self.invisible_s),
             long_polling_timeout=_duration(_LONG_POLL_S),

@@ -18,11 +18,13 @@ from django.db import connections, transaction
 from django.utils.module_loading import autodiscover_modules
 
 from .. import BatchHandler, Inbox, Message, Publisher, SetupError
+from .._at_least_once import NoInbox
 from .._coroutines import run_sync
 from .._database import Call
-from .._inbox import DEFAULT_TIMEOUT_S
+from .._inbox import DEFAULT_TIMEOUT_S, BaseInbox
 from .._message import Body, encode
 from .._sql import Isolation
+from .._tags import require_selected
 
 __all__ = ["deliver", "handler", "publish"]
 
@@ -36,8 +38,12 @@ class _Handler:
     isolation: Isolation | None
     timeout_s: float
     batch_size: int | None
+    tags: str
+    at_least_once: bool
 
-    def inbox(self, group: str, begin: Callable[[str], Any], isolation: Isolation | None) -> Inbox[Any]:
+    def inbox(self, group: str, begin: Callable[[str], Any], isolation: Isolation | None) -> BaseInbox[Any]:
+        if self.at_least_once:
+            return NoInbox(group, self.timeout_s, is_async=False)
         using = self.using or _settings()["DATABASE"]
         if callable(using):
             begins = {alias: partial(begin, alias) for alias in connections}
@@ -97,17 +103,24 @@ def handler(
     isolation: Isolation | None = None,
     timeout_s: float = DEFAULT_TIMEOUT_S,
     batch_size: int | None = None,
+    tags: str = "*",
+    at_least_once: bool = False,
 ) -> Callable[[_HandlerT], _HandlerT]:
     """Registers `function(message)` of an app's `handlers.py`. `checkback_consume GROUP` runs it in `atomic()`.
 
     `using` is an alias, or a function that chooses it from the message alone. A write to another alias may happen
     twice. With `batch_size`, the function gets a list, as a `BatchHandler` does. `Inbox` explains the other options.
+
+    `tags` selects messages, as in "paid || refunded". With `at_least_once`, the function runs without `atomic()` and
+    without the inbox, as in an `AtLeastOnceConsumer`.
     """
 
     def register(function: _HandlerT) -> _HandlerT:
         if iscoroutinefunction(function):
             raise ImproperlyConfigured(f"remove `async` from the handler of {topic}: `atomic()` is synchronous")
-        entry = _Handler(function, using, isolation, timeout_s, batch_size)
+        if at_least_once and (using or isolation or batch_size):
+            raise ImproperlyConfigured(f"the handler of {topic}: at_least_once excludes using, isolation, batch_size")
+        entry = _Handler(function, using, isolation, timeout_s, batch_size, tags, at_least_once)
         if _handlers_by_group.setdefault(group, {}).setdefault(topic, entry) != entry:
             raise ImproperlyConfigured(f"group {group} has two handlers for {topic}: give each its own group")
         return function
@@ -125,6 +138,7 @@ def deliver(topic: str, body: Body, *, group: str, id: str | None = None, **fiel
     if not found:
         raise ImproperlyConfigured(f"group {group} has no handler for {topic}")
     message = Message(id or uuid4().hex, topic, encode(body), **fields)
+    require_selected(found.tags, message.tag)
     # A test's transaction has begun, so its isolation is fixed. Its database need not be durable.
     entry = found.inbox(group, _atomic, isolation=None)._entry(message)
     function = found.batch_handler().function

@@ -4,13 +4,15 @@ import signal
 from argparse import ArgumentParser
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from queue import SimpleQueue
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
-from django.db import connections
+from django.db import close_old_connections, connections
 
-from checkback import CheckbackError, Consumer, Inbox
+from checkback import BatchHandler, CheckbackError, Consumer, Inbox
+from checkback._inbox import BaseInbox
 from checkback.django import _atomic, _Handler, _handlers, _settings
 
 
@@ -34,9 +36,10 @@ class Command(BaseCommand):
         try:
             consumer = Consumer(
                 _GroupInbox(group, handlers),
-                {topic: handler.batch_handler() for topic, handler in handlers.items()},
+                {topic: _batch_handler(handler) for topic, handler in handlers.items()},
                 broker=_settings()["BROKER"],
                 concurrency=options["concurrency"],
+                tags={topic: handler.tags for topic, handler in handlers.items()},
                 ordered=options["ordered"],
                 invisible_s=options["invisible_s"],
             )
@@ -55,8 +58,20 @@ class _GroupInbox(Inbox[Any]):
         self.group = group
         self._inboxes = {topic: handler.inbox(group, _begin, handler.isolation) for topic, handler in handlers.items()}
 
-    def _of_topic(self, topic: str) -> Inbox[Any]:
+    def _of_topic(self, topic: str) -> BaseInbox[Any]:
         return self._inboxes[topic]
+
+
+def _batch_handler(handler: _Handler) -> BatchHandler[Any, object]:
+    def run_like_a_request(message: Any) -> object:
+        # No inbox replaces a broken connection of this handler, or returns one to its pool.
+        close_old_connections()
+        try:
+            return handler.function(message)
+        finally:
+            close_old_connections()
+
+    return (replace(handler, function=run_like_a_request) if handler.at_least_once else handler).batch_handler()
 
 
 @contextmanager
