@@ -4,10 +4,20 @@ import os
 from contextlib import asynccontextmanager
 from functools import partial
 
-from checkback import AsyncConsumer, AsyncInbox, AsyncPublisher, BatchHandler, Consumer, Inbox, Publisher
+from checkback import (
+    AsyncAtLeastOnceConsumer,
+    AsyncConsumer,
+    AsyncInbox,
+    AsyncPublisher,
+    AtLeastOnceConsumer,
+    BatchHandler,
+    Consumer,
+    Inbox,
+    Publisher,
+)
 from checkback._coroutines import resolve, run_sync
 from checkback.testing import apublished, published
-from protocol import add_effects
+from protocol import add_effects, call_partner
 
 # A failed message comes again within a test's patience, and the outage test needs renewals.
 INVISIBLE_S = 5
@@ -38,9 +48,12 @@ class Database:
     async def insert_order(self, connection, key):
         await self.execute(connection, f"INSERT INTO orders VALUES ('{key}')")
 
-    async def consume(self, group, topic, second_topic, shards, isolation, timeout_s, batch, **options):
+    async def consume(self, group, topic, second_topic, shards, isolation, timeout_s, batch, at_least_once, **options):
+        if at_least_once:
+            return await self.consume_at_least_once(group, topic, timeout_s=timeout_s, **options)
+
         def add_all(connection, messages):
-            adding = add_effects(messages, self.is_async, partial(self.execute, connection))
+            adding = add_effects(messages, options["tags"], self.is_async, partial(self.execute, connection))
             return adding if self.is_async else run_sync(adding)
 
         def add_one(connection, message):
@@ -56,11 +69,20 @@ class Database:
             isolation=isolation,
             timeout_s=timeout_s,
         )
+        return await self.started((AsyncConsumer if self.is_async else Consumer)(inbox, handlers, **options))
+
+    async def consume_at_least_once(self, group, topic, **options):
+        def call(message):
+            calling = call_partner(message, options["tags"], self.is_async)
+            return calling if self.is_async else run_sync(calling)
+
+        consumer_type = AsyncAtLeastOnceConsumer if self.is_async else AtLeastOnceConsumer
+        return await self.started(consumer_type(group, {topic: call}, **options))
+
+    async def started(self, consumer):
         if self.is_async:
-            consumer = AsyncConsumer(inbox, handlers, **options)
             await consumer.start()
-            return consumer
-        return Consumer(inbox, handlers, **options)
+        return consumer
 
     async def published(self):
         async with enter(self.begin()) as connection:

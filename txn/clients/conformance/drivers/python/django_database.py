@@ -39,9 +39,11 @@ def start_module(arguments, environment, **options):
 
 
 class ConsumerProcess:
-    def __init__(self, group, isolation, timeout_s, batch, concurrency, ordered, invisible_s):
-        flags = f"--concurrency {concurrency} --invisible-s {invisible_s} {'--ordered' if ordered else ''}"
-        handler = {"group": group, "isolation": isolation, "timeout_s": timeout_s, "batch_size": batch or None}
+    def __init__(self, group, batch, concurrency, ordered, invisible_s, **options):
+        flags = f"--concurrency {concurrency} {'--ordered' if ordered else ''}"
+        if invisible_s is not None:
+            flags += f" --invisible-s {invisible_s}"
+        handler = {"group": group, "batch_size": batch or None, **options}
         self.process = start_module(
             f"django checkback_consume {group} {flags}",
             {"SHOP_HANDLER": json.dumps(handler)},

@@ -68,6 +68,7 @@ class Case:
         match self.command:
             case "consume":
                 options = self.options
+                invisible = options.get("invisible", INVISIBLE_S)
                 consumer = await database.consume(
                     self.key,
                     self.flags.topic,
@@ -78,7 +79,9 @@ class Case:
                     batch=int(options.get("batch", 0)),
                     concurrency=int(options.get("concurrency", 4)),
                     ordered=options.get("ordered") == "true",
-                    invisible_s=int(options.get("invisible", INVISIBLE_S)),
+                    invisible_s=None if invisible == "default" else int(invisible),
+                    tags=options.get("tags", ""),
+                    at_least_once=options.get("inbox") == "false",
                 )
                 consumers.append(consumer)
             case "close-consumer":

@@ -8,6 +8,7 @@ from collections import Counter
 from concurrent.futures import Future
 from contextlib import suppress
 
+from checkback import PermanentError, RetryAfter
 from checkback._coroutines import resolve
 from opentelemetry import trace
 
@@ -44,17 +45,25 @@ async def stop(key, is_async):
     return await asyncio.wrap_future(resumed) if is_async else resumed.result()
 
 
-async def add_effects(messages, is_async, execute):
+def name_of(message, tags):
+    # The name shows which handler ran.
+    return message.body.decode() + (f"-by-{tags}" if tags else "")
+
+
+async def call_partner(message, tags, is_async):
+    await obey_test_property(message, name_of(message, tags), 1, is_async, execute=None)
+
+
+async def add_effects(messages, tags, is_async, execute):
     for message in messages:
-        await obey_test_property(message, len(messages), is_async, execute)
-    await execute("INSERT INTO effects VALUES " + ", ".join(f"('{message.body.decode()}')" for message in messages))
+        await obey_test_property(message, name_of(message, tags), len(messages), is_async, execute)
+    await execute("INSERT INTO effects VALUES " + ", ".join(f"('{name_of(message, tags)}')" for message in messages))
     for statement in filter(None, messages[0].properties.get("finally", "").split(";")):
         with suppress(Exception):
             await execute(statement)
 
 
-async def obey_test_property(message, batch_size, is_async, execute):
-    body = message.body.decode()
+async def obey_test_property(message, body, batch_size, is_async, execute):
     match message.properties.get("test"):
         case "size":
             report(body, f"size {batch_size}")
@@ -70,6 +79,17 @@ async def obey_test_property(message, batch_size, is_async, execute):
         case "fail" if body not in allowed:
             report(body, "failed")
             raise PlannedError("in the handler")
+        case "fail-once" if message.delivery_attempt == 1:
+            raise PlannedError("in the handler")
+        case "retry-after":
+            report(body, f"attempt {message.delivery_attempt}")
+            if body not in allowed:
+                raise RetryAfter(1)
+        case "permanent" if body not in allowed:
+            report(body, "failed")
+            raise PermanentError("the order is invalid")
+        case "idempotency-key":
+            report(body, f"key {message.idempotency_key}")
         case "count":
             report(body, "ran")
         case "increment":

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from checkback._coroutines import run_sync
 from checkback.django import handler, publish
 from django.db import connection
-from protocol import PlannedError, add_effects, read_commands, report_deliveries
+from protocol import PlannedError, add_effects, call_partner, read_commands, report_deliveries
 
 
 @dataclass
@@ -31,10 +31,16 @@ async def execute(statement):
 
 
 def add_all(received):
-    run_sync(add_effects(received if isinstance(received, list) else [received], is_async=False, execute=execute))
+    messages = received if isinstance(received, list) else [received]
+    run_sync(add_effects(messages, options["tags"], is_async=False, execute=execute))
+
+
+def call(message):
+    run_sync(call_partner(message, options["tags"], is_async=False))
 
 
 if "SHOP_HANDLER" in os.environ:
-    handler(os.environ["SHOP_TOPIC"], **json.loads(os.environ["SHOP_HANDLER"]))(add_all)
+    options = json.loads(os.environ["SHOP_HANDLER"])
+    handler(os.environ["SHOP_TOPIC"], **options)(call if options["at_least_once"] else add_all)
     report_deliveries()
     threading.Thread(target=read_commands, args=[lambda *_: None], daemon=True).start()
