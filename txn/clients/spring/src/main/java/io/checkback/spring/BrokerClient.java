@@ -80,13 +80,14 @@ final class BrokerClient {
         boolean isSuspended;
         private String receiptHandle;
 
-        private Receipt(String topic, Message received) {
+        private Receipt(ConsumerOptions options, Message received) {
             var system = received.getSystemProperties();
             long bornMs = system.getBornTimestamp().getSeconds() * 1000 + system.getBornTimestamp().getNanos() / 1_000_000;
-            var message = new ReceivedMessage(system.getMessageId(), topic, received.getBody().toByteArray(),
+            var message = new ReceivedMessage(system.getMessageId(), options.topic(), received.getBody().toByteArray(),
                     system.getTag().isEmpty() ? null : system.getTag(), List.copyOf(system.getKeysList()),
-                    received.getUserPropertiesMap(), bornMs, Math.max(system.getDeliveryAttempt(), 1));
-            delivery = new Delivery(message, system.getQueueId());
+                    received.getUserPropertiesMap(), bornMs, Math.max(system.getDeliveryAttempt(), 1),
+                    system.getMessageGroup().isEmpty() ? null : system.getMessageGroup());
+            delivery = new Delivery(message, system.getQueueId(), options.ordered());
             offset = system.getQueueOffset();
             receiptHandle = system.getReceiptHandle();
         }
@@ -152,7 +153,7 @@ final class BrokerClient {
     List<Receipt> receive(int count) {
         var headers = new Metadata();
         headers.put(key("x-checkback-consume-from"), "first");
-        headers.put(key("x-checkback-consume-order"), Boolean.toString(options.ordered()));
+        headers.put(key("x-checkback-consume-order"), options.ordered() ? "true" : "key");
         var request = ReceiveMessageRequest.newBuilder()
                 .setGroup(group)
                 .setMessageQueue(MessageQueue.newBuilder().setTopic(topic))
@@ -169,7 +170,7 @@ final class BrokerClient {
                 if (response.hasStatus()) {
                     status = response.getStatus();
                 } else if (response.hasMessage()) {
-                    receipts.add(new Receipt(options.topic(), response.getMessage()));
+                    receipts.add(new Receipt(options, response.getMessage()));
                 }
             }
             return status;

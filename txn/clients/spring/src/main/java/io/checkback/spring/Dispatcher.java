@@ -8,7 +8,7 @@ import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.Deque;
-import java.util.HashSet;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -29,6 +29,8 @@ final class Dispatcher {
     static final class Delivery {
         final ReceivedMessage message;
         final int queue;
+        /** The messages of one scope run in their order. It is the queue or the order key, and null if any order will do. */
+        final String orderScope;
         Outcome outcome = Outcome.POSTPONED;
         RuntimeException failure;
         Duration duration = Duration.ZERO;
@@ -39,9 +41,14 @@ final class Dispatcher {
         private boolean hasStarted;
         private boolean isWithdrawn;
 
-        Delivery(ReceivedMessage message, int queue) {
+        Delivery(ReceivedMessage message, int queue, boolean isOrderedByQueue) {
             this.message = message;
             this.queue = queue;
+            this.orderScope = isOrderedByQueue ? Integer.toString(queue) : message.orderKey();
+        }
+
+        boolean sharesScopeWith(Delivery other) {
+            return orderScope != null && orderScope.equals(other.orderScope);
         }
 
         /** Returns true unless the message's turn has come. The dispatcher then leaves it out. */
@@ -89,9 +96,9 @@ final class Dispatcher {
         return InboxDatabase.handlerTimeout(inbox.definition());
     }
 
-    /** Sets the outcome of each delivery. */
-    void deliver(List<Delivery> deliveries, BooleanSupplier isStopping) {
-        var round = new Round(partition(deliveries));
+    /** Sets the outcome of each delivery. The calls for one receive share the order scopes that have an unfinished message. */
+    void deliver(List<Delivery> deliveries, Set<String> stoppedScopes, BooleanSupplier isStopping) {
+        var round = new Round(partition(deliveries), stoppedScopes);
         while (!round.batches.isEmpty()) {
             var batch = round.batches.pop().stream().filter(round::start).toList();
             if (!batch.isEmpty() && !isStopping.getAsBoolean()) {
@@ -99,8 +106,9 @@ final class Dispatcher {
             }
             if (!round.unconfirmed.isEmpty()) {
                 var database = round.unconfirmed.keySet().iterator().next().database;
-                // If a failover has lost an ordered message's commit, its successor must not commit first.
-                if (options.ordered() || round.batches.isEmpty() || round.batches.peek().get(0).database != database) {
+                var next = round.batches.peek();
+                // If a failover has lost a message's commit, its successor must not commit first.
+                if (options.ordered() || next == null || next.get(0).database != database || round.followsUnconfirmed(next)) {
                     round.confirm(database);
                 }
             }
@@ -118,7 +126,7 @@ final class Dispatcher {
             }
         }
         var sorted = new ArrayList<>(deliveries);
-        if (!options.ordered()) {
+        if (!options.ordered() && !hasScopeInSeveralDatabases(deliveries)) {
             sorted.sort(Comparator.comparingInt(it -> System.identityHashCode(it.database)));
         }
         var batches = new ArrayDeque<List<Delivery>>();
@@ -131,6 +139,18 @@ final class Dispatcher {
             batches.getLast().add(delivery);
         }
         return batches;
+    }
+
+    /** Sorting by database could then swap two messages of that scope. */
+    private static boolean hasScopeInSeveralDatabases(List<Delivery> deliveries) {
+        var firstOfScope = new HashMap<String, Delivery>();
+        for (var delivery : deliveries) {
+            var first = delivery.orderScope == null ? null : firstOfScope.putIfAbsent(delivery.orderScope, delivery);
+            if (first != null && first.database != delivery.database) {
+                return true;
+            }
+        }
+        return false;
     }
 
     private static boolean isAvailable(InboxDatabase database) {
@@ -152,14 +172,20 @@ final class Dispatcher {
     private final class Round {
         final Deque<List<Delivery>> batches;
         final Map<Delivery, Commit> unconfirmed = new LinkedHashMap<>();
-        final Set<Integer> stoppedQueues = new HashSet<>();
+        final Set<String> stoppedScopes;
 
-        Round(Deque<List<Delivery>> batches) {
+        Round(Deque<List<Delivery>> batches, Set<String> stoppedScopes) {
             this.batches = batches;
+            this.stoppedScopes = stoppedScopes;
+        }
+
+        boolean followsUnconfirmed(List<Delivery> batch) {
+            return batch.stream().anyMatch(later -> unconfirmed.keySet().stream().anyMatch(later::sharesScopeWith));
         }
 
         boolean start(Delivery delivery) {
-            if (stoppedQueues.contains(delivery.queue) || !delivery.start()) {
+            boolean isHeldBack = delivery.orderScope != null && stoppedScopes.contains(delivery.orderScope);
+            if (isHeldBack || !delivery.start()) {
                 stop(delivery, Outcome.POSTPONED);
                 return false;
             }
@@ -251,11 +277,11 @@ final class Dispatcher {
             }
         }
 
-        /** Ends a delivery without its effect. In an ordered consumer, the later messages of its queue wait. */
+        /** Ends a delivery without its effect. The later messages of its order scope wait. */
         private void stop(Delivery delivery, Outcome outcome) {
             delivery.outcome = outcome;
-            if (options.ordered()) {
-                stoppedQueues.add(delivery.queue);
+            if (delivery.orderScope != null) {
+                stoppedScopes.add(delivery.orderScope);
             }
         }
     }

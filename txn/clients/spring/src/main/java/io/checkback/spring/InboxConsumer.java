@@ -4,6 +4,7 @@ import io.checkback.spring.BrokerClient.Receipt;
 import io.checkback.spring.DeliveryObserver.Outcome;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
@@ -145,11 +146,9 @@ public final class InboxConsumer implements AutoCloseable {
     }
 
     private void deliver(List<Receipt> receipts) {
-        // A message that has come again may be one that kills the process. It runs alone while the others of its kind are
-        // suspended, so that they do not become dead letters with it.
-        boolean isolates = !options.ordered() && receipts.size() > 1;
-        var repeated = receipts.stream().filter(it -> isolates && it.delivery.message.attempt() > 1).toList();
-        var fresh = receipts.stream().filter(it -> !repeated.contains(it)).toList();
+        var isolated = isolated(receipts);
+        var fresh = receipts.stream().filter(it -> !isolated.contains(it)).toList();
+        var stoppedScopes = new HashSet<String>();
         unsettled.addAll(receipts);
         var stopRenewals = Background.repeat(invisibleTime.dividedBy(3), () -> Background.forEach(receipts, this::renew));
         var stopWithdrawals = Background.repeat(MAX_QUEUE_TIME, () -> {
@@ -159,11 +158,11 @@ public final class InboxConsumer implements AutoCloseable {
             }
         });
         try {
-            Background.forEach(repeated, receipt -> renew(receipt, true));
-            handleAndSettle(fresh);
-            for (var receipt : repeated) {
+            Background.forEach(isolated, receipt -> renew(receipt, true));
+            handleAndSettle(fresh, stoppedScopes);
+            for (var receipt : isolated) {
                 renew(receipt, false);
-                handleAndSettle(List.of(receipt));
+                handleAndSettle(List.of(receipt), stoppedScopes);
             }
         } finally {
             stopRenewals.run();
@@ -172,8 +171,26 @@ public final class InboxConsumer implements AutoCloseable {
         }
     }
 
-    private void handleAndSettle(List<Receipt> receipts) {
-        dispatcher.deliver(receipts.stream().map(it -> it.delivery).toList(), this::isStopping);
+    /**
+     * A message that has come again may be one that kills the process. It runs alone while the others of its kind are
+     * suspended, so that they do not become dead letters with it. These run last, and so do the later ones of their keys.
+     */
+    private List<Receipt> isolated(List<Receipt> receipts) {
+        if (options.ordered() || receipts.size() == 1) {
+            return List.of();
+        }
+        var isolated = new ArrayList<Receipt>();
+        for (var receipt : receipts) {
+            var delivery = receipt.delivery;
+            if (delivery.message.attempt() > 1 || isolated.stream().anyMatch(it -> it.delivery.sharesScopeWith(delivery))) {
+                isolated.add(receipt);
+            }
+        }
+        return isolated;
+    }
+
+    private void handleAndSettle(List<Receipt> receipts, Set<String> stoppedScopes) {
+        dispatcher.deliver(receipts.stream().map(it -> it.delivery).toList(), stoppedScopes, this::isStopping);
         var done = new ArrayList<Receipt>();
         var returned = new ArrayList<Receipt>();
         for (var receipt : receipts) {

@@ -31,7 +31,8 @@ public @interface InboxListener {
 
     /**
      * Handles the messages of each queue one at a time, in their order. A failed message is retried every second without
-     * limit, and its queue waits.
+     * limit, and its queue waits. Without this attribute, the messages of each order key keep their order, and a failed
+     * message holds back only its key.
      */
     boolean ordered() default false;
 

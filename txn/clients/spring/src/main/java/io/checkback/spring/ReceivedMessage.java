@@ -12,10 +12,17 @@ import java.util.Map;
  * @param tag the tag, or null
  * @param bornMs when it was sent, in Unix milliseconds, or 0. Without it, the inbox cannot reject a message that it has forgotten.
  * @param attempt 1 for the first delivery
+ * @param orderKey the order key, or null
  */
 public record ReceivedMessage(String id, String topic, byte[] body, String tag, List<String> keys,
-        Map<String, String> properties, long bornMs, int attempt) {
+        Map<String, String> properties, long bornMs, int attempt, String orderKey) {
     static final String DELAY_PROPERTY = "CHECKBACK_DELAY_MS";
+
+    /** Creates a message without an order key. */
+    public ReceivedMessage(String id, String topic, byte[] body, String tag, List<String> keys,
+            Map<String, String> properties, long bornMs, int attempt) {
+        this(id, topic, body, tag, keys, properties, bornMs, attempt, null);
+    }
 
     /** Returns the body, decoded as UTF-8. */
     public String text() {
@@ -27,6 +34,6 @@ public record ReceivedMessage(String id, String topic, byte[] body, String tag, 
         var visible = new HashMap<>(properties);
         visible.remove(DELAY_PROPERTY);
         visible.remove("CHECKBACK_WAITED_MS");
-        return new ReceivedMessage(id, topic, body.clone(), tag, keys, visible, bornMs, attempt);
+        return new ReceivedMessage(id, topic, body.clone(), tag, keys, visible, bornMs, attempt, orderKey);
     }
 }
