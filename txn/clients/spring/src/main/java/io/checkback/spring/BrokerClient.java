@@ -159,7 +159,7 @@ final class BrokerClient {
                 .setMessageQueue(MessageQueue.newBuilder().setTopic(topic))
                 .setFilterExpression(FilterExpression.newBuilder().setType(FilterType.TAG).setExpression(options.tags()))
                 .setBatchSize(count)
-                .setInvisibleDuration(toProto(properties.invisibleTime()))
+                .setInvisibleDuration(toProto(properties.invisibleTimeOrDefault()))
                 .setLongPollingTimeout(toProto(LONG_POLL))
                 .build();
         var receipts = new ArrayList<Receipt>();
@@ -192,11 +192,14 @@ final class BrokerClient {
         hide(receipt, duration, suspend, new Metadata());
     }
 
-    /** Makes a failed message invisible for this time from now, and reports its failure. */
-    void hideFailed(Receipt receipt, Duration duration, boolean suspend) {
+    /** Returns a message whose handler has thrown, with its error. */
+    void report(Receipt receipt, FailureReport report) {
         var headers = new Metadata();
         headers.put(Metadata.Key.of("x-checkback-error-bin", Metadata.BINARY_BYTE_MARSHALLER), describe(receipt.delivery.failure));
-        hide(receipt, duration, suspend, headers);
+        if (report.outcome() != null) {
+            headers.put(key("x-checkback-outcome"), report.outcome());
+        }
+        hide(receipt, report.invisibleTime(), report.suspend(), headers);
     }
 
     /** Returns the type and the message of a failure and of its cause. The broker replaces a character that the limit has cut. */

@@ -19,7 +19,8 @@ import org.springframework.util.StringUtils;
  * @param tlsEnabled Whether to connect with TLS and trust the JVM's trust store, which has the public CAs.
  * @param tlsCaFile PEM file of the CA that signed the brokers' certificates. Setting it turns TLS on, and replaces the trust store.
  * @param requestTimeout How long a consumer waits for the broker's response.
- * @param invisibleTime Time after which the broker delivers a message again after a failure or a crash.
+ * @param invisibleTime Time after which the broker delivers a message again after a crash, by default 30 seconds. If it is set,
+ *     it also replaces the group's retry intervals after a failure.
  */
 @ConfigurationProperties("checkback")
 public record CheckbackProperties(
@@ -30,7 +31,8 @@ public record CheckbackProperties(
         @DefaultValue("false") boolean tlsEnabled,
         String tlsCaFile,
         @DefaultValue("3s") Duration requestTimeout,
-        @DefaultValue("30s") Duration invisibleTime) {
+        Duration invisibleTime) {
+    private static final Duration DEFAULT_INVISIBLE_TIME = Duration.ofSeconds(30);
 
     /** Removes the byte order mark and the line break that a credential has if it holds a whole file. */
     public CheckbackProperties {
@@ -42,9 +44,13 @@ public record CheckbackProperties(
         return value == null ? null : value.replaceAll("^\\uFEFF|[\\r\\n]+\\z", "");
     }
 
+    Duration invisibleTimeOrDefault() {
+        return invisibleTime == null ? DEFAULT_INVISIBLE_TIME : invisibleTime;
+    }
+
     /** Throws for settings with which a consumer cannot work, or would reveal its credentials. */
     List<URI> brokerAddresses() {
-        Assert.isTrue(invisibleTime.toSeconds() >= 1 && invisibleTime.toHours() < 12,
+        Assert.isTrue(invisibleTimeOrDefault().toSeconds() >= 1 && invisibleTimeOrDefault().toHours() < 12,
                 "checkback.invisible-time must be at least a second, and less than 12 hours");
         Assert.isTrue(StringUtils.hasText(accessKey) == StringUtils.hasText(secretKey),
                 "set both checkback.access-key and checkback.secret-key, or neither");

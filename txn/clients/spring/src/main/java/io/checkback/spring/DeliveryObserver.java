@@ -8,9 +8,9 @@ public interface DeliveryObserver {
     enum Outcome {
         HANDLED,
         DUPLICATE,
-        /** The message uses an attempt, unless its consumer is ordered. */
+        /** The message uses an attempt, unless its consumer is ordered. After a permanent failure it is a dead letter. */
         FAILED,
-        /** The message returns to the broker without using an attempt, for example during an outage of its database. */
+        /** The message returns to the broker without using an attempt, for example in an outage or after a {@link RetryAfterException}. */
         POSTPONED
     }
 

@@ -32,12 +32,15 @@ final class Dispatcher {
         /** The messages of one scope run in their order. It is the queue or the order key, and null if any order will do. */
         final String orderScope;
         Outcome outcome = Outcome.POSTPONED;
+        /** Null unless the message has had its turn and failed, or its handler has asked for a retry. */
         RuntimeException failure;
         Duration duration = Duration.ZERO;
         Duration returnDelay = Duration.ofSeconds(1);
         /** Null if the message cannot be handled. */
         private InboxDatabase database;
         private InboxRow row;
+        /** Why the message cannot be handled, or null. */
+        private RuntimeException rejection;
         private boolean hasStarted;
         private boolean isWithdrawn;
 
@@ -71,7 +74,7 @@ final class Dispatcher {
     private final Inbox inbox;
     private final Consumer<List<ReceivedMessage>> handler;
     private final TracePropagation tracing;
-    /** The ids of the messages that have failed once, and are being tried again. */
+    /** The ids of the messages whose first try has ended in doubt, and that are being tried again. */
     private final Deque<String> suspects = new ArrayDeque<>();
 
     Dispatcher(ConsumerOptions options, Inbox inbox, Consumer<List<ReceivedMessage>> handler, TracePropagation tracing) {
@@ -122,7 +125,7 @@ final class Dispatcher {
                 delivery.row = inbox.rowOf(options.group(), delivery.message);
                 delivery.database = inbox.databaseOf(delivery.message);
             } catch (RuntimeException failure) {
-                delivery.failure = failure;
+                delivery.rejection = failure;
             }
         }
         var sorted = new ArrayList<>(deliveries);
@@ -195,7 +198,7 @@ final class Dispatcher {
         void commit(List<Delivery> batch) {
             var first = batch.get(0);
             if (first.database == null) {
-                stop(first, Outcome.FAILED);
+                fail(first, first.rejection);
                 return;
             }
             if (!isAvailable(first.database)) {
@@ -205,8 +208,9 @@ final class Dispatcher {
             var rows = batch.stream().map(it -> it.row).toList();
             Runnable effect = () -> handler.accept(batch.stream().map(it -> it.message.copyForHandler()).toList());
             long beganNanos = System.nanoTime();
+            var call = new InboxCall();
             try {
-                var commit = first.database.supervise(call -> tracing.runInContext(
+                var commit = first.database.supervise(call, () -> tracing.runInContext(
                         first.message, () -> first.database.commit(call, inbox.definition(), rows, effect)));
                 batch.forEach(it -> unconfirmed.put(it, commit));
             } catch (DatabaseUnavailableException outage) {
@@ -216,7 +220,9 @@ final class Dispatcher {
                     beginOutage(batch, outage);
                 }
             } catch (RuntimeException failure) {
-                retryOrFail(batch, failure);
+                if (!SqlErrors.isReadOnly(failure) || passesCheck(batch)) {
+                    retryOrFail(batch, failure, call.isInDoubt());
+                }
             }
             batch.forEach(it -> it.duration = Duration.ofNanos(System.nanoTime() - beganNanos));
         }
@@ -241,19 +247,30 @@ final class Dispatcher {
                 }
             });
             if (!missing.isEmpty()) {
-                retryOrFail(missing, new CheckbackException(Inbox.NOT_COMMITTED));
+                retryOrFail(missing, new CheckbackException(Inbox.NOT_COMMITTED), true);
             }
         }
 
-        private void retryOrFail(List<Delivery> batch, RuntimeException failure) {
+        /** A switchover fails a handler although its connection lives. If the check fails, too, an outage begins. */
+        private boolean passesCheck(List<Delivery> batch) {
+            var database = batch.get(0).database;
+            try {
+                database.supervise(database::check);
+                return true;
+            } catch (RuntimeException outage) {
+                beginOutage(batch, outage);
+                return false;
+            }
+        }
+
+        private void retryOrFail(List<Delivery> batch, RuntimeException failure, boolean isInDoubt) {
             var first = batch.get(0);
             if (batch.size() == 1) {
-                if (isSecondFailure(first.message.id())) {
-                    first.failure = failure;
-                    stop(first, Outcome.FAILED);
+                if (!isInDoubt || Causes.chosenOutcome(failure) != null || isSecondFailure(first.message.id())) {
+                    fail(first, failure);
                     return;
                 }
-                // The connection may have died in the handler or the commit. Only another try tells that from a bad message.
+                // Only another try tells an outage, or a commit that has happened, from a message that breaks its connection.
                 LOG.warn("message " + first.message.id() + " failed and is tried again at once: " + failure);
             }
             // Each half with a message that hangs would wait for the whole timeout again.
@@ -261,6 +278,11 @@ final class Dispatcher {
             for (int end = batch.size(); end > 0; end -= size) {
                 batches.push(batch.subList(Math.max(0, end - size), end));
             }
+        }
+
+        private void fail(Delivery delivery, RuntimeException failure) {
+            delivery.failure = failure;
+            stop(delivery, Causes.chosenOutcome(failure) instanceof RetryAfterException ? Outcome.POSTPONED : Outcome.FAILED);
         }
 
         private void beginOutage(List<Delivery> batch, RuntimeException cause) {

@@ -30,6 +30,10 @@ final class InboxCall {
 
     volatile boolean isInserting;
     volatile boolean hasRunHandler;
+    /** The handler has returned or thrown before its timeout. */
+    volatile boolean hasHandlerEndedInTime;
+    /** The handler's transaction has not committed, and its connection has outlived it. */
+    volatile boolean hasRolledBack;
     private volatile long expiresAtNanos = System.nanoTime() + STEP_TIMEOUT.toNanos();
     private volatile boolean isAbandoned;
     /** The transaction's connection. Null before it is known, and once it may be back in the pool. */
@@ -59,6 +63,11 @@ final class InboxCall {
                 }
             }
         }
+    }
+
+    /** After a failure, says whether the connection was lost or the commit may have happened. A slow handler leaves no doubt. */
+    boolean isInDoubt() {
+        return hasHandlerEndedInTime && !hasRolledBack;
     }
 
     /** Allows this time and one step from now. */

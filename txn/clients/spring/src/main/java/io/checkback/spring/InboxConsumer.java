@@ -21,7 +21,7 @@ public final class InboxConsumer implements AutoCloseable {
     private static final Duration RECEIVE_TARGET = Duration.ofMillis(100);
     /** A message that has waited this long behind a slow handler returns to the broker, where another worker may be free. */
     private static final Duration MAX_QUEUE_TIME = Duration.ofSeconds(1);
-    /** The pause after a failure of the broker or of an ordered message. */
+    /** The pause after a failure of the broker, and before a message that has not had its turn comes again. */
     private static final Duration BACKOFF = Duration.ofSeconds(1);
     private static final Duration HEARTBEAT_INTERVAL = Duration.ofSeconds(10);
     private static final Duration UNHEALTHY_AFTER = Duration.ofSeconds(3);
@@ -45,7 +45,7 @@ public final class InboxConsumer implements AutoCloseable {
         this.factory = factory;
         this.options = options;
         this.dispatcher = dispatcher;
-        this.invisibleTime = factory.properties.invisibleTime();
+        this.invisibleTime = factory.properties.invisibleTimeOrDefault();
         this.broker = new BrokerClient(factory.properties, options);
         this.workers = new CountDownLatch(options.concurrency());
     }
@@ -214,15 +214,17 @@ public final class InboxConsumer implements AutoCloseable {
 
     private void giveBack(Receipt receipt) {
         var delivery = receipt.delivery;
-        if (delivery.outcome == Outcome.POSTPONED) {
+        if (delivery.failure == null) {
             hide(receipt, delivery.returnDelay, true);
             return;
         }
-        LOG.error("message " + delivery.message.id() + " of " + options.topic() + " (queue " + delivery.queue + ", offset "
-                + receipt.offset + ", attempt " + delivery.message.attempt() + ") was not handled by group " + options.group(),
-                delivery.failure);
-        var delay = options.ordered() ? BACKOFF : invisibleTime;
-        attempt("change an invisible time", () -> broker.hideFailed(receipt, delay, options.ordered()));
+        if (delivery.outcome == Outcome.FAILED) {
+            LOG.error("message " + delivery.message.id() + " of " + options.topic() + " (queue " + delivery.queue + ", offset "
+                    + receipt.offset + ", attempt " + delivery.message.attempt() + ") was not handled by group " + options.group(),
+                    delivery.failure);
+        }
+        var report = FailureReport.of(delivery.failure, options.ordered(), factory.properties);
+        attempt("change an invisible time", () -> broker.report(receipt, report));
     }
 
     private void withdraw(Receipt receipt) {

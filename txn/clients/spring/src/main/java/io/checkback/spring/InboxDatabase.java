@@ -17,6 +17,8 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.function.IntConsumer;
+import java.util.function.Supplier;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.core.NestedExceptionUtils;
@@ -41,6 +43,8 @@ final class InboxDatabase {
     /** Cleanup cannot have deleted the row of a message that is younger than this, so the horizon is not queried. */
     private static final long RECENT_MS = 3_600_000;
     private static final int MAX_CONFLICT_RETRIES = 20;
+    /** A connection that does not answer a ping in this time counts as lost. */
+    private static final int PING_TIMEOUT_SECONDS = 3;
     private static final String ENDED_EARLY =
             "the transaction has ended early (a handler must not commit, roll back or swallow an SQL error)";
     private static final String NO_STANDBY = "no synchronous standby has confirmed the commit: start the standby,"
@@ -77,7 +81,11 @@ final class InboxDatabase {
     /** Calls one of the other methods, and waits for it only until it has expired. */
     <T> T supervise(Function<InboxCall, T> work) {
         var call = new InboxCall();
-        return call.supervise(() -> work.apply(call), () -> {
+        return supervise(call, () -> work.apply(call));
+    }
+
+    <T> T supervise(InboxCall call, Supplier<T> work) {
+        return call.supervise(work, () -> {
             checked = null;
             route.accept(() -> {
                 // A handler that never returns must not keep its place in the pool.
@@ -202,8 +210,12 @@ final class InboxDatabase {
         call.extend(timeout);
         call.hasRunHandler = true;
         long beganNanos = System.nanoTime();
-        handler.run();
-        if (System.nanoTime() - beganNanos > timeout.toNanos()) {
+        try {
+            handler.run();
+        } finally {
+            call.hasHandlerEndedInTime = System.nanoTime() - beganNanos <= timeout.toNanos();
+        }
+        if (!call.hasHandlerEndedInTime) {
             throw new CheckbackException("the handler has exceeded its timeout of " + timeout.toSeconds() + " s");
         }
         try {
@@ -254,6 +266,8 @@ final class InboxDatabase {
     private <T> T transact(InboxCall call, TransactionDefinition definition, Function<JdbcTemplate, T> work) {
         call.extend(Duration.ZERO);
         call.hasRunHandler = false;
+        call.hasHandlerEndedInTime = false;
+        call.hasRolledBack = false;
         var result = new AtomicReference<T>();
         // Spring throws another exception if the rollback fails, too.
         var workFailure = new AtomicReference<RuntimeException>();
@@ -283,9 +297,22 @@ final class InboxDatabase {
 
     private JdbcTemplate join(InboxCall call) {
         var jdbc = database.inboxJdbc();
-        call.setConnection(jdbc.execute((Connection it) -> DataSourceUtils.getTargetConnection(it)));
-        afterCompletion(() -> call.setConnection(null));
+        Connection connection = jdbc.execute((Connection it) -> DataSourceUtils.getTargetConnection(it));
+        call.setConnection(connection);
+        afterCompletion(status -> {
+            call.hasRolledBack = call.hasRunHandler && status != TransactionSynchronization.STATUS_COMMITTED && isAlive(connection);
+            call.setConnection(null);
+        });
         return jdbc;
+    }
+
+    /** A rollback without an error is no proof, because a pool or JPA may skip it on a broken connection. */
+    private static boolean isAlive(Connection connection) {
+        try {
+            return connection.isValid(PING_TIMEOUT_SECONDS);
+        } catch (SQLException | RuntimeException lost) {
+            return false;
+        }
     }
 
     /** After a switchover, only a new connection reaches the new primary. */
@@ -307,7 +334,7 @@ final class InboxDatabase {
     }
 
     private static void runAfterEnd(Connection connection, String sql) {
-        afterCompletion(() -> {
+        afterCompletion(status -> {
             try (var statement = connection.createStatement()) {
                 statement.execute(sql);
             } catch (SQLException lost) {
@@ -317,11 +344,11 @@ final class InboxDatabase {
     }
 
     /** Spring releases a transaction's connection only after this callback. */
-    private static void afterCompletion(Runnable action) {
+    private static void afterCompletion(IntConsumer action) {
         TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
             public void afterCompletion(int status) {
-                action.run();
+                action.accept(status);
             }
         });
     }

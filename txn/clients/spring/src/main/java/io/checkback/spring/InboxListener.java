@@ -8,7 +8,8 @@ import java.lang.annotation.Target;
 
 /**
  * Consumes a topic through the {@link Inbox}. The method runs in the inbox's transaction and may publish. If it throws,
- * the transaction rolls back and the broker delivers the message again. Only changes in the inbox's database happen
+ * the transaction rolls back and the broker delivers the message again, by the group's retry policy or as a
+ * {@link RetryAfterException} or {@link PermanentFailureException} says. Only changes in the inbox's database happen
  * once. The application does not start if {@code @Async}, {@code @Retryable} or {@code @Transactional} would
  * separate the method from that transaction. The isolation and timeout of its {@code @Transactional} apply. A call that
  * exceeds the timeout, by default a minute, never commits.

@@ -1,16 +1,11 @@
 package io.checkback.spring;
 
 import java.sql.SQLException;
-import java.util.Objects;
 import java.util.Set;
 import java.util.function.Predicate;
-import java.util.stream.Stream;
 
 /** Classifies a failure by the SQL errors among its causes, because each framework wraps them differently. */
 final class SqlErrors {
-    /** Limits the walk through an exception's causes, which may form a cycle. */
-    private static final int MAX_CAUSES = 32;
-
     private SqlErrors() {}
 
     /** The database ended the transaction in favour of a concurrent one. MySQL's deadlock has the state 40001. */
@@ -33,8 +28,6 @@ final class SqlErrors {
     }
 
     private static boolean has(Throwable failure, Predicate<SQLException> test) {
-        return Stream.iterate(failure, Objects::nonNull, Throwable::getCause)
-                .limit(MAX_CAUSES)
-                .anyMatch(cause -> cause instanceof SQLException error && test.test(error));
+        return Causes.of(failure).anyMatch(cause -> cause instanceof SQLException error && test.test(error));
     }
 }
