@@ -9,7 +9,7 @@ import java.lang.annotation.Target;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.context.annotation.Import;
 
-/** Gives a test the bean {@link TestOutbox} on the primary DataSource. The starter then starts no {@link InboxListener}. */
+/** Gives a test the bean {@link TestOutbox} on the primary DataSource. The starter then starts no listener. */
 @Documented
 @Inherited
 @Retention(RetentionPolicy.RUNTIME)

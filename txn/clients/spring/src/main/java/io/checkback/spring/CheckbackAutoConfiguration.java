@@ -13,6 +13,7 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.function.SingletonSupplier;
@@ -41,7 +42,9 @@ public class CheckbackAutoConfiguration {
         return new InboxConsumerFactory(properties, tracing, observers.orderedStream().toList());
     }
 
+    /** This bean and the inbox are lazy, because a service with only an {@link AtLeastOnceListener} may have no database. */
     @Bean
+    @Lazy
     @ConditionalOnMissingBean
     Checkback checkback(CheckbackProperties properties, PlatformTransactionManager transactions,
             PayloadCodec codec, TracePropagation tracing) {
@@ -49,6 +52,7 @@ public class CheckbackAutoConfiguration {
     }
 
     @Bean
+    @Lazy
     @ConditionalOnMissingBean
     Inbox checkbackInbox(PlatformTransactionManager transactions, ObjectProvider<ShardRouter> router) {
         return new Inbox(transactions, router.getIfAvailable());
@@ -57,8 +61,8 @@ public class CheckbackAutoConfiguration {
     @Bean
     @ConditionalOnMissingBean(TestOutbox.class)
     InboxConsumers checkbackInboxConsumers(
-            ConfigurableListableBeanFactory beans, InboxConsumerFactory factory, Inbox inbox, PayloadCodec codec) {
-        return new InboxConsumers(beans, factory, inbox, codec);
+            ConfigurableListableBeanFactory beans, InboxConsumerFactory factory, ObjectProvider<Inbox> inbox, PayloadCodec codec) {
+        return new InboxConsumers(beans, factory, () -> inbox.getObject(), codec);
     }
 
     @Configuration(proxyBeanMethods = false)

@@ -18,7 +18,7 @@ import java.util.function.Consumer;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 
-/** Divides received messages into transactions, and decides what follows a failure. */
+/** Divides received messages into calls of the handler, and decides what follows a failure. */
 final class Dispatcher {
     private static final Log LOG = LogFactory.getLog(Dispatcher.class);
     /** Without a growing delay, the backlog of a shard that is down would keep all workers busy. */
@@ -36,7 +36,7 @@ final class Dispatcher {
         RuntimeException failure;
         Duration duration = Duration.ZERO;
         Duration returnDelay = Duration.ofSeconds(1);
-        /** Null if the message cannot be handled. */
+        /** Null without an inbox, or if the message cannot be handled. */
         private InboxDatabase database;
         private InboxRow row;
         /** Why the message cannot be handled, or null. */
@@ -71,32 +71,39 @@ final class Dispatcher {
     }
 
     private final ConsumerOptions options;
+    /** Null for a handler that runs at least once. */
     private final Inbox inbox;
+    private final Duration handlerTimeout;
     private final Consumer<List<ReceivedMessage>> handler;
     private final TracePropagation tracing;
     /** The ids of the messages whose first try has ended in doubt, and that are being tried again. */
     private final Deque<String> suspects = new ArrayDeque<>();
 
-    Dispatcher(ConsumerOptions options, Inbox inbox, Consumer<List<ReceivedMessage>> handler, TracePropagation tracing) {
+    Dispatcher(ConsumerOptions options, Inbox inbox, Duration handlerTimeout, Consumer<List<ReceivedMessage>> handler,
+            TracePropagation tracing) {
         this.options = options;
         this.inbox = inbox;
+        this.handlerTimeout = handlerTimeout;
         this.handler = handler;
         this.tracing = tracing;
     }
 
     /** With shards it is always true, because only the messages name them. */
     boolean hasDatabase() {
+        if (inbox == null) {
+            return true;
+        }
         // This gives each shard that is down its checks.
         inbox.knownDatabases().forEach(Dispatcher::isAvailable);
         return inbox.onlyDatabase() == null || isAvailable(inbox.onlyDatabase());
     }
 
     Duration outageDuration() {
-        return inbox.onlyDatabase() == null ? Duration.ZERO : inbox.onlyDatabase().outage.duration();
+        return inbox == null || inbox.onlyDatabase() == null ? Duration.ZERO : inbox.onlyDatabase().outage.duration();
     }
 
     Duration handlerTimeout() {
-        return InboxDatabase.handlerTimeout(inbox.definition());
+        return handlerTimeout;
     }
 
     /** Sets the outcome of each delivery. The calls for one receive share the order scopes that have an unfinished message. */
@@ -105,7 +112,7 @@ final class Dispatcher {
         while (!round.batches.isEmpty()) {
             var batch = round.batches.pop().stream().filter(round::start).toList();
             if (!batch.isEmpty() && !isStopping.getAsBoolean()) {
-                round.commit(batch);
+                round.run(batch);
             }
             if (!round.unconfirmed.isEmpty()) {
                 var database = round.unconfirmed.keySet().iterator().next().database;
@@ -122,8 +129,10 @@ final class Dispatcher {
         for (var delivery : deliveries) {
             try {
                 options.requireSubscribed(delivery.message.tag());
-                delivery.row = inbox.rowOf(options.group(), delivery.message);
-                delivery.database = inbox.databaseOf(delivery.message);
+                if (inbox != null) {
+                    delivery.row = inbox.rowOf(options.group(), delivery.message);
+                    delivery.database = inbox.databaseOf(delivery.message);
+                }
             } catch (RuntimeException failure) {
                 delivery.rejection = failure;
             }
@@ -135,8 +144,8 @@ final class Dispatcher {
         var batches = new ArrayDeque<List<Delivery>>();
         for (var delivery : sorted) {
             var last = batches.peekLast();
-            if (last == null || delivery.database == null || last.get(0).database != delivery.database
-                    || last.size() == options.batchSize()) {
+            if (last == null || delivery.rejection != null || last.get(0).rejection != null
+                    || last.get(0).database != delivery.database || last.size() == options.batchSize()) {
                 batches.add(new ArrayList<>());
             }
             batches.getLast().add(delivery);
@@ -195,19 +204,41 @@ final class Dispatcher {
             return true;
         }
 
-        void commit(List<Delivery> batch) {
+        void run(List<Delivery> batch) {
             var first = batch.get(0);
-            if (first.database == null) {
+            if (first.rejection != null) {
                 fail(first, first.rejection);
                 return;
             }
-            if (!isAvailable(first.database)) {
+            if (first.database != null && !isAvailable(first.database)) {
                 postpone(batch);
                 return;
             }
-            var rows = batch.stream().map(it -> it.row).toList();
             Runnable effect = () -> handler.accept(batch.stream().map(it -> it.message.copyForHandler()).toList());
             long beganNanos = System.nanoTime();
+            if (inbox == null) {
+                runWithoutTransaction(batch, effect);
+            } else {
+                commit(batch, effect);
+            }
+            batch.forEach(it -> it.duration = Duration.ofNanos(System.nanoTime() - beganNanos));
+        }
+
+        private void runWithoutTransaction(List<Delivery> batch, Runnable effect) {
+            try {
+                InboxCall.runWithin(handlerTimeout, () -> tracing.runInContext(batch.get(0).message, () -> {
+                    effect.run();
+                    return null;
+                }));
+                batch.forEach(it -> it.outcome = Outcome.HANDLED);
+            } catch (RuntimeException failure) {
+                retryOrFail(batch, failure, false);
+            }
+        }
+
+        private void commit(List<Delivery> batch, Runnable effect) {
+            var first = batch.get(0);
+            var rows = batch.stream().map(it -> it.row).toList();
             var call = new InboxCall();
             try {
                 var commit = first.database.supervise(call, () -> tracing.runInContext(
@@ -224,7 +255,6 @@ final class Dispatcher {
                     retryOrFail(batch, failure, call.isInDoubt());
                 }
             }
-            batch.forEach(it -> it.duration = Duration.ofNanos(System.nanoTime() - beganNanos));
         }
 
         void confirm(InboxDatabase database) {

@@ -12,7 +12,7 @@ import java.util.function.Supplier;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 
-/** One call of an {@link InboxDatabase}. A consumer abandons it once it has expired, and then it does not commit. */
+/** One call of an {@link InboxDatabase} or a handler. A consumer abandons it once it has expired, and then it does not commit. */
 final class InboxCall {
     /** The time for the inbox's own statements before a handler, and for those after it. */
     private static final Duration STEP_TIMEOUT = Duration.ofSeconds(10);
@@ -38,6 +38,14 @@ final class InboxCall {
     private volatile boolean isAbandoned;
     /** The transaction's connection. Null before it is known, and once it may be back in the pool. */
     private Connection connection;
+
+    /** Supervises a handler that has no transaction. */
+    static void runWithin(Duration timeout, Supplier<Object> handler) {
+        var call = new InboxCall();
+        call.hasRunHandler = true;
+        call.expiresAtNanos = System.nanoTime() + timeout.toNanos();
+        call.supervise(handler, () -> {});
+    }
 
     /** Runs the work in another thread, and throws once this call has expired. It does not interrupt that thread. */
     <T> T supervise(Supplier<T> work, Runnable onAbandon) {

@@ -6,12 +6,10 @@ import static java.util.Objects.requireNonNullElse;
 import java.nio.ByteBuffer;
 import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
-import java.util.Arrays;
 import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.Map;
 import java.util.function.Function;
-import java.util.zip.CRC32;
 
 /**
  * The row of {@code checkback_inbox} that identifies a message in all of its deliveries.
@@ -24,7 +22,7 @@ record InboxRow(long subscriptionId, long bornMs, byte[] rowKey, byte[] messageI
 
     /** {@code businessKey} may be null. */
     static InboxRow of(String group, ReceivedMessage message, Function<ReceivedMessage, String> businessKey) {
-        var identity = message.id() + "#" + HexFormat.of().toHexDigits((int) fingerprintOf(message));
+        var identity = message.id() + "#" + Fingerprint.of(String.join(" ", message.keys()), message.body());
         var key = businessKey == null ? identity : businessKey.apply(message);
         if (message.id() == null || message.id().isEmpty() || key == null || key.isEmpty()) {
             throw new CheckbackException("message " + message.id() + " of " + message.topic() + " has no id or no key for the inbox");
@@ -58,21 +56,6 @@ record InboxRow(long subscriptionId, long bornMs, byte[] rowKey, byte[] messageI
         } catch (NumberFormatException malformed) {
             return 0;
         }
-    }
-
-    private static long fingerprintOf(ReceivedMessage message) {
-        var keys = Arrays.stream(String.join(" ", message.keys()).split(" ")).filter(key -> !key.isEmpty());
-        var crc = new CRC32();
-        crc.update(message.body());
-        keys.mapToLong(InboxRow::checksum).distinct().sorted()
-                .forEachOrdered(entry -> crc.update(ByteBuffer.allocate(Integer.BYTES).putInt((int) entry).array()));
-        return crc.getValue();
-    }
-
-    private static long checksum(String text) {
-        var crc = new CRC32();
-        crc.update(bytes(text));
-        return crc.getValue();
     }
 
     private static long subscriptionId(String group, String topic) {

@@ -22,7 +22,7 @@ import org.springframework.transaction.interceptor.NoRollbackRuleAttribute;
 import org.springframework.transaction.interceptor.RuleBasedTransactionAttribute;
 import org.springframework.util.Assert;
 
-/** Rejects an {@link InboxListener} that cannot be called, or that would run outside of the inbox's transaction. */
+/** Rejects a listener that cannot be called, or whose message would be acknowledged without its effect or apart from it. */
 record ListenerRules(ConfigurableListableBeanFactory beans, TransactionManager inboxTransactions) {
     private static final Set<Integer> LEAVING_PROPAGATIONS = Set.of(
             TransactionDefinition.PROPAGATION_REQUIRES_NEW,
@@ -35,10 +35,9 @@ record ListenerRules(ConfigurableListableBeanFactory beans, TransactionManager i
 
     /** Returns the attributes that the inbox's transaction must have. */
     TransactionDefinition check(Class<?> type, Method method) {
-        Assert.state(method.getParameterCount() == 1 && method.getReturnType() == void.class,
-                "an @InboxListener must have one parameter and return void: " + method);
+        checkSignature(method, "@InboxListener");
         var rule = "the @InboxListener " + method + " must run in the inbox's transaction: ";
-        Assert.state(!hasAnnotation(method, Async.class) && !hasAnnotation(type, Async.class), rule + "remove @Async");
+        Assert.state(!isAsync(type, method), rule + "remove @Async");
         Assert.state(!hasRetry(method) && !hasRetry(type),
                 rule + "a retry there would keep the writes of the failed try, so remove @Retryable. The consumer retries");
         var attributes = new AnnotationTransactionAttributeSource(false);
@@ -57,6 +56,21 @@ record ListenerRules(ConfigurableListableBeanFactory beans, TransactionManager i
                     rule + "any exception rolls that back, so remove noRollbackFor and catch the exception");
         }
         return transactional;
+    }
+
+    static void checkAtLeastOnce(Class<?> type, Method method) {
+        checkSignature(method, "@AtLeastOnceListener");
+        Assert.state(!isAsync(type, method),
+                "the @AtLeastOnceListener " + method + " must finish before its message is acknowledged: remove @Async");
+    }
+
+    private static void checkSignature(Method method, String annotation) {
+        Assert.state(method.getParameterCount() == 1 && method.getReturnType() == void.class,
+                "an " + annotation + " must have one parameter and return void: " + method);
+    }
+
+    private static boolean isAsync(Class<?> type, Method method) {
+        return hasAnnotation(method, Async.class) || hasAnnotation(type, Async.class);
     }
 
     private static boolean hasRetry(AnnotatedElement element) {

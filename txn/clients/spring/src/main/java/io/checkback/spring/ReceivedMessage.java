@@ -29,6 +29,15 @@ public record ReceivedMessage(String id, String topic, byte[] body, String tag, 
         return new String(body, UTF_8);
     }
 
+    /**
+     * Returns a key that all deliveries of this message share, for a partner that ignores repeated requests. It is the id, a
+     * hyphen, and a fingerprint of topic, tag, keys and body, so read it before you change the body's bytes.
+     */
+    public String idempotencyKey() {
+        var names = String.join("\n", topic, tag == null ? "" : tag, String.join(" ", keys));
+        return id + "-" + Fingerprint.of(names, body);
+    }
+
     /** A handler may change its body, and may publish its properties again, of which {@code publish} rejects these two. */
     ReceivedMessage copyForHandler() {
         var visible = new HashMap<>(properties);

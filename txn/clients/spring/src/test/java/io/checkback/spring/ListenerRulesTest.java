@@ -34,6 +34,17 @@ class ListenerRulesTest {
     @Async
     static class AsyncClass extends Plain {}
 
+    static class AsyncAtLeastOnce {
+        @Async
+        @AtLeastOnceListener(topic = "PAID", group = "texts")
+        public void on(String body) {}
+    }
+
+    static class BothKindsOnOneTopic extends Plain {
+        @AtLeastOnceListener(topic = "PAID", group = "receipts")
+        public void call(String body) {}
+    }
+
     static class NewTransaction extends Plain {
         @Transactional(propagation = Propagation.REQUIRES_NEW)
         @Override
@@ -113,6 +124,7 @@ class ListenerRulesTest {
     @Test
     void listenersOfAGroupThatDisagreeAreRejected() {
         assertRejected(OtherOrder.class, orders, "must agree");
+        assertRejected(BothKindsOnOneTopic.class, orders, "same group and topic");
     }
 
     @Test
@@ -124,6 +136,7 @@ class ListenerRulesTest {
     void asynchronousListenerIsRejected() {
         assertRejected(AsyncMethod.class, orders, "remove @Async");
         assertRejected(AsyncClass.class, orders, "remove @Async");
+        assertRejected(AsyncAtLeastOnce.class, orders, "remove @Async");
     }
 
     @Test
@@ -150,7 +163,7 @@ class ListenerRulesTest {
     }
 
     private void assertRejected(Class<?> type, JdbcTransactionManager inbox, String reason) {
-        var consumers = new InboxConsumers(beans(type), null, new Inbox(inbox), new JsonCodecs.Missing());
+        var consumers = new InboxConsumers(beans(type), null, () -> new Inbox(inbox), new JsonCodecs.Missing());
         var failure = assertThrows(IllegalStateException.class, consumers::start);
         assertTrue(failure.getMessage().contains(reason), failure.getMessage());
     }
