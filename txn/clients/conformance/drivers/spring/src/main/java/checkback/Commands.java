@@ -3,19 +3,26 @@ package checkback;
 import static java.util.stream.Collectors.joining;
 
 import io.checkback.spring.Checkback;
+import io.checkback.spring.CheckbackProperties;
 import io.checkback.spring.ConsumerOptions;
+import io.checkback.spring.DeliveryObserver;
 import io.checkback.spring.Inbox;
 import io.checkback.spring.InboxConsumer;
 import io.checkback.spring.InboxConsumerFactory;
+import io.checkback.spring.PermanentFailureException;
 import io.checkback.spring.ReceivedMessage;
+import io.checkback.spring.RetryAfterException;
 import io.checkback.spring.TestOutbox;
+import io.checkback.spring.TracePropagation;
 import io.opentelemetry.api.trace.Span;
+import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
+import java.util.function.Function;
 import org.flywaydb.core.Flyway;
 import org.springframework.context.ApplicationContext;
 import org.springframework.dao.DataAccessException;
@@ -91,23 +98,38 @@ final class Commands {
                 Integer.parseInt(run.option("concurrency").orElse("4")), Integer.parseInt(run.option("batch").orElse("1")));
         // With tags, the effect shows which handler ran.
         var suffix = run.option("tags").map(tags -> "-by-" + tags).orElse("");
-        Consumer<List<ReceivedMessage>> handler = messages -> {
-            messages.forEach(message -> obeyTestProperty(message, message.text() + suffix, messages.size()));
-            var rows = String.join(", ", Collections.nCopies(messages.size(), "(?)"));
-            orders.jdbc.update("INSERT INTO effects VALUES " + rows, messages.stream().map(it -> it.text() + suffix).toArray());
-            for (var sql : StringUtils.tokenizeToStringArray(messages.get(0).properties().get("finally"), ";")) {
-                Cases.swallow(DataAccessException.class, () -> orders.jdbc.execute(sql));
-            }
-        };
-        var factory = context.getBean(InboxConsumerFactory.class);
+        Consumer<List<ReceivedMessage>> obey =
+                messages -> messages.forEach(message -> obeyTestProperty(message, message.text() + suffix, messages.size()));
+        var factory = run.option("invisible").map(this::factoryWithInvisibleTime).orElse(context.getBean(InboxConsumerFactory.class));
+        Function<ConsumerOptions, InboxConsumer> create = chosen -> run.arguments().contains("inbox=false")
+                ? factory.createAtLeastOnce(chosen, Duration.ofSeconds(transaction.getTimeout()), obey)
+                : factory.create(chosen, inbox, obey.andThen(messages -> writeEffects(messages, suffix)));
         // A consumer has one topic. The second one runs until the process ends.
         run.option("second-topic").ifPresent(topic -> {
             var second = new ConsumerOptions(run.key(), topic, options.tags(), options.ordered(), options.concurrency(), 1);
-            factory.create(second, inbox, handler).start();
+            create.apply(second).start();
         });
-        var started = factory.create(options, inbox, handler);
+        var started = create.apply(options);
         started.start();
         consumer = started;
+    }
+
+    /** The value is in seconds, or {@code default} to leave the property unset. */
+    private InboxConsumerFactory factoryWithInvisibleTime(String value) {
+        var base = context.getBean(CheckbackProperties.class);
+        var invisibleTime = value.equals("default") ? null : Duration.ofSeconds(Long.parseLong(value));
+        var properties = new CheckbackProperties(base.broker(), base.group(), base.accessKey(), base.secretKey(),
+                base.tlsEnabled(), base.tlsCaFile(), base.requestTimeout(), invisibleTime);
+        var observers = context.getBeanProvider(DeliveryObserver.class).orderedStream().toList();
+        return new InboxConsumerFactory(properties, context.getBean(TracePropagation.class), observers);
+    }
+
+    private void writeEffects(List<ReceivedMessage> messages, String suffix) {
+        var rows = String.join(", ", Collections.nCopies(messages.size(), "(?)"));
+        orders.jdbc.update("INSERT INTO effects VALUES " + rows, messages.stream().map(it -> it.text() + suffix).toArray());
+        for (var sql : StringUtils.tokenizeToStringArray(messages.get(0).properties().get("finally"), ";")) {
+            Cases.swallow(DataAccessException.class, () -> orders.jdbc.execute(sql));
+        }
     }
 
     /** The body's last digit chooses one of two names. */
@@ -144,6 +166,21 @@ final class Commands {
                     throw new IllegalStateException("the handler failed");
                 }
             }
+            case "retry-after" -> {
+                // The harness may allow the message as soon as it has read the line.
+                boolean isAllowed = allowed.contains(body);
+                System.out.println(body + " attempt " + message.attempt());
+                if (!isAllowed) {
+                    throw new RetryAfterException(Duration.ofSeconds(1));
+                }
+            }
+            case "permanent" -> {
+                if (!allowed.contains(body)) {
+                    System.out.println(body + " failed");
+                    throw new PermanentFailureException("the order is invalid");
+                }
+            }
+            case "idempotency-key" -> System.out.println(body + " key " + message.idempotencyKey());
             case "fail-once" -> Assert.state(message.attempt() > 1, "the handler failed");
             default -> {}
         }
