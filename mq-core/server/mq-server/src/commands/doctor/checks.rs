@@ -36,6 +36,7 @@ pub(super) fn all(facts: &SystemFacts) -> Vec<CheckResult> {
     let mut findings = vec![settings(facts), store(facts), space(facts), file_system(facts), sync(facts), clock(facts)];
     findings.extend(durability(facts));
     findings.extend(carried(facts));
+    findings.extend(scheduled(facts));
     findings.extend(facts.ports.iter().map(port));
     findings.extend([open_files(facts), map_count(facts), overcommit(facts), swappiness(facts), memory(facts)]);
     if let Some(ClusterHealthFacts {
@@ -86,6 +87,13 @@ fn carried(facts: &SystemFacts) -> Vec<CheckResult> {
         CheckResult::warn("carried messages", format!("{place} has some, and Apache RocketMQ would not see them"), fix)
     };
     store.into_iter().chain(brokers).map(warning).collect()
+}
+
+fn scheduled(facts: &SystemFacts) -> Option<CheckResult> {
+    let found =
+        format!("{} has some, and Apache RocketMQ would not deliver what they have begun", facts.store_root.display());
+    let fix = "fine with Checkback; before you give the store to Apache RocketMQ, let `mq admin group lag` fall to 0 for them";
+    facts.has_scheduled_groups.then(|| CheckResult::warn("groups with order by key", found, fix))
 }
 
 fn store(facts: &SystemFacts) -> CheckResult {
@@ -363,6 +371,7 @@ mod tests {
             segment_bytes: GIB,
             store: StoreDirectoryStatus::Free,
             has_carried_messages: false,
+            has_scheduled_groups: false,
             segments: 10,
             newest: Some(SystemTime::UNIX_EPOCH),
             now: SystemTime::UNIX_EPOCH + Duration::from_secs(1),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::Context;
 use mq_admin::{Admin, ConsumerLag, GroupRateStatus};
 use mq_auth::AuthenticationMode;
-use mq_broker::{BrokerConfig, ConfigError, FlushDiskType, Host, has_carried_messages};
+use mq_broker::{BrokerConfig, ConfigError, FlushDiskType, Host, has_carried_messages, has_scheduled_groups};
 use mq_client::ClientOptions;
 use mq_store::{Backend, FileBackend};
 use rustix::process::{Resource, getrlimit};
@@ -90,6 +90,8 @@ pub(super) struct SystemFacts {
     pub(super) store: StoreDirectoryStatus,
     /// True if the store is not in use, and has carried messages.
     pub(super) has_carried_messages: bool,
+    /// True if the store is not in use, and has groups with order by key.
+    pub(super) has_scheduled_groups: bool,
     pub(super) segments: usize,
     /// When the newest file of the store was changed.
     pub(super) newest: Option<SystemTime>,
@@ -133,8 +135,8 @@ impl SystemFacts {
             ports.push(port("broker's metrics", host, config.metrics_port, false));
         }
         let store = store_state(&store_root);
-        let has_carried_messages = matches!(store, StoreDirectoryStatus::Free)
-            && FileBackend::new(&store_root).is_ok_and(|backend| has_carried_messages(&backend).unwrap_or(false));
+        let stopped =
+            if matches!(store, StoreDirectoryStatus::Free) { FileBackend::new(&store_root).ok() } else { None };
         Self {
             settings: config.check(disk.as_ref().map_or(u64::MAX, |disk| disk.total_bytes)),
             flush_disk_type: config.effective_flush_disk_type(),
@@ -142,7 +144,12 @@ impl SystemFacts {
             clean_forcibly: config.live.clean_forcibly,
             segment_bytes: segment_bytes(&store_root).unwrap_or(config.commit_log_segment_bytes),
             store,
-            has_carried_messages,
+            has_carried_messages: stopped
+                .as_ref()
+                .is_some_and(|backend| has_carried_messages(backend).unwrap_or(false)),
+            has_scheduled_groups: stopped
+                .as_ref()
+                .is_some_and(|backend| has_scheduled_groups(backend).unwrap_or(false)),
             segments: fs::read_dir(store_root.join("commitlog")).map_or(0, Iterator::count),
             newest: newest(&store_root),
             now: SystemTime::now(),
