@@ -141,7 +141,8 @@ async fn power_cut_keeps_the_waiting_copies_and_their_record_or_neither() {
 
 #[tokio::test]
 async fn other_keys_pass_a_long_backlog_on_a_full_disk() {
-    let (_disk, _env, broker, mut client) = crate::full_disk::start_with("cleanResourceInterval=86400000").await;
+    let (_disk, _env, broker, pulling) = crate::full_disk::start_with("cleanResourceInterval=86400000").await;
+    drop(pulling);
     let member = Member::set_up(&broker.node).await;
     member.send("a0").await;
     member.fail(&member.expect(&["a0"]).await[0]).await;
@@ -149,6 +150,6 @@ async fn other_keys_pass_a_long_backlog_on_a_full_disk() {
     assert_eq!(bodies(&member.receive().await), NOTHING);
     member.send(&backlog('a', 70..170).join(" ")).await;
     member.send("b1").await;
-    crate::full_disk::fill(&mut client).await;
+    crate::full_disk::fill(&mut broker.connect().await).await;
     member.expect(&["b1"]).await;
 }

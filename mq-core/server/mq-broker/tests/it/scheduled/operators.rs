@@ -45,8 +45,11 @@ async fn reset(client: &mut Client, offset: Option<i64>) {
 async fn waiting_messages_are_lag_and_name_the_message_that_holds_their_key() {
     let (_env, _broker, member, mut client) = start().await;
     hold_key(&member, 99).await;
-    let summary = summary(&mut client, "g").await;
-    assert_eq!((summary.lag, summary.in_flight), (100, 0));
+    eventually("the waiting copies are visible", async || {
+        let summary = summary(&mut client, "g").await;
+        equal((summary.lag, summary.in_flight), (100, 0))
+    })
+    .await;
     for offset in [1, 99] {
         let Some(DeliveryWait::Key { message_id, state, error }) = member.state(offset).await.wait else {
             panic!("{offset} does not wait")
