@@ -20,8 +20,11 @@ use crate::retries::back;
 
 const FILE_BYTES: u64 = 256 << 10;
 
+/// The client is a member of group `g`, so the broker closes its connection some seconds after the clock has jumped.
 async fn start() -> (CrashBackend, BrokerEnv, TestBroker, Client) {
-    start_with("").await
+    let (disk, env, broker, mut client) = start_with("").await;
+    client.heartbeat("c", &[], &[("g", "T", "*")]).await;
+    (disk, env, broker, client)
 }
 
 /// Starts a broker with small files and `more` settings, on a disk that has room for a few files.
@@ -36,8 +39,7 @@ pub(crate) async fn start_with(more: &str) -> (CrashBackend, BrokerEnv, TestBrok
     // With room for a whole number of files, the last one would fit only until the store writes its queue files in the
     // background. Sends could have used up the reserve by then.
     disk.set_capacity(disk.usage().unwrap().used_bytes + 5 * FILE_BYTES - FILE_BYTES / 8);
-    let mut client = broker.connect().await;
-    client.heartbeat("c", &[], &[("g", "T", "*")]).await;
+    let client = broker.connect().await;
     (disk, env, broker, client)
 }
 

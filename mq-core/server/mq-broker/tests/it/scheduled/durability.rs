@@ -94,8 +94,11 @@ async fn unfinished_messages_are_delivered_from_the_archive() {
     crate::tier::archive_all(&mut client, &tier.env.clock).await;
     broker.stop().await.unwrap();
     let broker = tier.start().await;
+    let mut client = broker.connect().await;
+    // A read before the archive is listed is repeated after some seconds, which never pass on this clock.
+    assert_eq!(crate::tier::read::min_offset(&mut client).await, 0);
     tier.env.clock.advance(INVISIBLE);
-    assert_keys_continue(&Member::connect(&broker.node).await, &mut broker.connect().await).await;
+    assert_keys_continue(&Member::connect(&broker.node).await, &mut client).await;
 }
 
 #[tokio::test]
@@ -141,8 +144,7 @@ async fn power_cut_keeps_the_waiting_copies_and_their_record_or_neither() {
 
 #[tokio::test]
 async fn other_keys_pass_a_long_backlog_on_a_full_disk() {
-    let (_disk, _env, broker, pulling) = crate::full_disk::start_with("cleanResourceInterval=86400000").await;
-    drop(pulling);
+    let (_disk, _env, broker, mut client) = crate::full_disk::start_with("cleanResourceInterval=86400000").await;
     let member = Member::set_up(&broker.node).await;
     member.send("a0").await;
     member.fail(&member.expect(&["a0"]).await[0]).await;
@@ -150,6 +152,6 @@ async fn other_keys_pass_a_long_backlog_on_a_full_disk() {
     assert_eq!(bodies(&member.receive().await), NOTHING);
     member.send(&backlog('a', 70..170).join(" ")).await;
     member.send("b1").await;
-    crate::full_disk::fill(&mut broker.connect().await).await;
+    crate::full_disk::fill(&mut client).await;
     member.expect(&["b1"]).await;
 }

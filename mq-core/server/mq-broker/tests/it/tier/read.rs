@@ -135,7 +135,8 @@ pub(crate) async fn local_outcomes() -> Vec<(&'static str, String)> {
     outcomes(&mut client, &places).await
 }
 
-async fn min_offset(client: &mut Client) -> u64 {
+/// Waits until the archive is listed.
+pub(crate) async fn min_offset(client: &mut Client) -> u64 {
     call_ok(client, of_queue(request::GET_MIN_OFFSET, &[])).await.header::<OffsetResponse>().unwrap().offset.0
 }
 
