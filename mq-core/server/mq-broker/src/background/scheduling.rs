@@ -321,7 +321,8 @@ async fn hand_over(broker: &Arc<Broker>, subscription: &Arc<ScheduledSubscriptio
     broker.log.store.check_reserve(AppendPriority::Delivery, 0)?;
     let mut state = subscription.lock();
     let (mut changes, mut copies) = (Vec::new(), Vec::new());
-    for (id, entry) in entries.iter().filter(|(id, entry)| state.scheduler.get(*id) == Some(entry)) {
+    // An entry that has changed meanwhile goes in the next step, and the later ones must not pass it.
+    for (id, entry) in entries.iter().take_while(|(id, entry)| state.scheduler.get(*id) == Some(entry)) {
         match messages.get(entry.place) {
             EntryMessage::Found(stored) => {
                 copies.push(copy_for(broker, stored, &retries.topic_name, QueueId(0), entry.failed_attempts))
