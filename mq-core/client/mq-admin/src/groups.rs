@@ -236,6 +236,17 @@ impl Admin {
         self.read(broker, Command::request(request::IS_POPPED).with_body(mq_protocol::body::to_json(message))).await
     }
 
+    /// Returns the keys that wait in the brokers' schedulers for a message that has failed.
+    pub async fn stuck_keys(&self, group: &str) -> Result<Vec<StuckKey>, ClientError> {
+        let header = ConsumerConnectionList { consumer_group: group.into() };
+        let mut stuck = Vec::new();
+        for master in self.masters().await? {
+            let keys = self.read::<Vec<StuckKey>>(&master, Command::request_with(request::LIST_STUCK_KEYS, &header));
+            stuck.extend(none_if_unsupported(keys.await)?.into_iter().flatten());
+        }
+        Ok(stuck)
+    }
+
     /// Returns the messages that orderly pops deliver again and again. Brokers do not know their keys.
     pub async fn stuck_pops(&self, group: &str) -> Result<Vec<StuckKey>, ClientError> {
         let queues = self.progress(group, None).await?.queues;

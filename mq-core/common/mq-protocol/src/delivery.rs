@@ -14,17 +14,16 @@ pub enum ConsumeOrder {
 }
 
 impl ConsumeOrder {
+    /// The values of the attribute.
+    pub const NAMES: [(&str, Self); 2] = [("key", Self::Key), ("none", Self::None)];
+
     #[must_use]
     pub fn of(group: &SubscriptionGroupConfig) -> Option<Self> {
         Self::parse(group.attributes.get(CONSUME_ORDER)?)
     }
 
     fn parse(value: &str) -> Option<Self> {
-        match value {
-            "key" => Some(Self::Key),
-            "none" => Some(Self::None),
-            _ => None,
-        }
+        Self::NAMES.into_iter().find_map(|(name, order)| (name == value).then_some(order))
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use mq_protocol::body::MAX_RECEIPTS;
+
 /// Limit of connections. Further ones are closed at once. 15,000 clients are planned for.
 pub const MAX_CONNECTIONS: usize = 20_000;
 /// The share of the process's file descriptors for connections, in eighths. Queue files may take two more eighths, a
@@ -62,8 +64,6 @@ pub const MAX_POLL: Duration = Duration::from_secs(60);
 /// The longest invisible time, as in Apache's proxy. The log keeps messages in flight, so that without this limit one
 /// pop could prevent all cleaning.
 pub const MAX_INVISIBLE: Duration = Duration::from_secs(12 * 3600);
-/// Limit of the receipts that one request settles. Each gets its own record in the revive topic.
-pub const MAX_RECEIPTS: usize = 1024;
 /// How long after its pop a consumer may still change a message's invisible time. Otherwise one consumer that renews
 /// forever would prevent all cleaning.
 pub const MAX_RENEWAL: Duration = Duration::from_secs(24 * 3600);

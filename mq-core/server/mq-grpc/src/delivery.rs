@@ -105,7 +105,7 @@ fn scheduled_key(received: &ReceivedMessage) -> Option<&str> {
 
 /// Returns `None` for a body that cannot be inflated. No attempt could succeed, so it becomes a dead letter at once.
 fn convert(call: &Call, received: &ReceivedMessage, digest: BodyDigest) -> Option<v2::Message> {
-    let ReceivedMessage { stored, receipt, failed_attempts } = received;
+    let ReceivedMessage { stored, receipt, failed_attempts, .. } = received;
     let body = match inflated_body(&stored.message, call.service().config().max_message_bytes) {
         Ok(body) => body,
         Err(error) => {

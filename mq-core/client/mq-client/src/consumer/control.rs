@@ -31,7 +31,7 @@ impl RegisteredConsumer for PushConsumerInner {
                 None => MessageModel::Clustering,
             },
             subscription_data_set: self.subscriptions.values().cloned().collect(),
-            unit_mode: false,
+            ..ConsumerData::default()
         }
     }
 

@@ -458,7 +458,7 @@ impl RegisteredConsumer for PullConsumerInner {
             group_name: self.group.to_string(),
             message_model: MessageModel::Clustering,
             subscription_data_set: Vec::new(),
-            unit_mode: false,
+            ..ConsumerData::default()
         }
     }
 

@@ -67,6 +67,9 @@ pub struct ConsumerData {
     pub message_model: MessageModel,
     pub subscription_data_set: Vec<Subscription>,
     pub unit_mode: bool,
+    /// Our own field, which Apache ignores: the member does not pull from a broker that offers scheduled delivery.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checkback_receives: bool,
 }
 
 java_enum! {

@@ -207,6 +207,14 @@ impl RetryPolicy {
         serde_json::json!({"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": next}})
     }
 
+    /// Reverses [`Self::json_of_intervals`]. `None`: the policy is exponential.
+    #[must_use]
+    pub fn intervals(&self) -> Option<Vec<Duration>> {
+        let Self::Customized { next_ms } = self else { return None };
+        let first = FIRST_RETRY.min(next_ms.len().saturating_sub(1));
+        Some(next_ms[first..].iter().copied().map(Duration::from_millis).collect())
+    }
+
     /// Returns false for a malformed policy, which [`Self::from_json`] takes for the default.
     #[must_use]
     pub fn is_valid(group_retry_policy: &serde_json::Value) -> bool {

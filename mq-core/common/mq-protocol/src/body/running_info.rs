@@ -27,10 +27,10 @@ impl ConsumerRunningInfoBody {
     }
 }
 
-/// A consumer reports at most this many stuck keys, so that its response stays small when all keys fail.
+/// A consumer or a scheduler reports at most this many stuck keys, so that its response stays small when all keys fail.
 pub const MAX_STUCK_KEYS: usize = 100;
 
-/// A key whose later messages wait in an orderly consumer, because the handler fails on its next one.
+/// A key whose later messages wait, because the handler fails on its next one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StuckKey {
     /// The order key. It is empty for messages without one, and if the consumer orders by queue.
@@ -39,9 +39,9 @@ pub struct StuckKey {
     pub queue: MessageQueue,
     /// The offset of the failing message.
     pub offset: QueueOffset,
-    /// The number of failed attempts since this consumer began to read the queue.
+    /// The number of failed attempts. A consumer that pulls counts only its own.
     pub attempts: u64,
-    /// When the first of these attempts failed, by the consumer's clock.
+    /// When the first of these attempts failed. A scheduler reports when the message was sent.
     pub since: UnixMillis,
     /// The error of the last attempt.
     pub error: String,

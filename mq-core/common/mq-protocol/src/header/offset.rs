@@ -62,6 +62,11 @@ headers! {
         offset: QueueOffset = "offset",
     }
 
+    /// Our own addition to the response to 14. A scheduler moves the group's offset past unfinished messages.
+    OldestUnfinished {
+        offset: Option<QueueOffset> = "checkbackUnfinished",
+    }
+
     /// The response to 32. -1 if the queue is empty.
     EarliestStoreTimeResponse {
         timestamp: UnixMillis = "timestamp",

@@ -1,4 +1,4 @@
-//! Pop consumption: 200050–200055 and their responses.
+//! Pop consumption: 200050–200055, our own 7050 and 7051, and their responses.
 
 use bytestring::ByteString;
 
@@ -36,6 +36,28 @@ headers! {
         start_offset_info: Option<ByteString> = "startOffsetInfo",
         msg_offset_info: Option<ByteString> = "msgOffsetInfo",
         order_count_info: Option<ByteString> = "orderCountInfo",
+    }
+
+    /// RECEIVE_MESSAGES (7050), which never waits, and AWAIT_MESSAGE (7051), which takes nothing. Times are in milliseconds.
+    ReceiveMessages {
+        consumer_group: ByteString = "consumerGroup",
+        topic: ByteString = "topic",
+        exp_type: ByteString = "expType",
+        exp: ByteString = "exp",
+        max_messages: u32 = "maxMsgNums",
+        invisible_time: u64 = "invisibleTime",
+        poll_time: u64 = "pollTime",
+        /// A new group starts at the oldest message instead of the end.
+        from_first: bool = "fromFirst",
+        /// The messages of a queue that lack an order key count as one key.
+        order: bool = "order",
+        /// It replaces the group's limit.
+        max_retries: Option<u32> = "maxRetries",
+    }
+
+    /// The response to 7050. Its body begins with [`ReceivedRuns`](crate::body::ReceivedRuns).
+    ReceiveMessagesResponse {
+        records_at: u64 = "recordsAt",
     }
 
     /// ACK_MESSAGE (200051). `topic` contains the message, so it may be a retry topic.

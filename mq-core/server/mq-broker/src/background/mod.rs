@@ -12,6 +12,7 @@ pub(crate) mod drain;
 pub(crate) mod expansion;
 pub(crate) mod file_roll;
 pub(crate) mod follower;
+mod hand_over;
 mod holders;
 pub(crate) mod housekeeping;
 pub(crate) mod lite;

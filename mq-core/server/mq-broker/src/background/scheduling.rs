@@ -1,5 +1,5 @@
 //! Does what no receive does for the schedulers: ends waits, makes dead letters, releases the keys of closed ones, and
-//! hands messages over to members that pull.
+//! drives `hand_over.rs`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -9,17 +9,17 @@ use mq_net::LogThrottle;
 use mq_protocol::ByteString;
 use mq_protocol::dead_letter::DeadLetterState;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
-use mq_protocol::pop::PopTopicKind;
 use mq_protocol::properties::{MAX_PROPERTIES_BYTES, name};
 use mq_protocol::record::{Message, StoredMessage};
 use mq_protocol::topic;
 use mq_store::AppendPriority;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::warn;
 
+use super::hand_over;
 use crate::broker::Broker;
-use crate::broker::scheduling::{EntryMessage, ReadMessages, ScheduledSubscription, SubscriptionState, copy_for};
+use crate::broker::scheduling::{EntryMessage, ReadMessages, ScheduledSubscription, SubscriptionState, first_entries};
 use crate::delivery::scheduler::{Change, Entry, EntryId, OriginHash, Outcome};
 use crate::error::{BrokerError, ErrorKind};
 
@@ -31,9 +31,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 /// A group that pulls gets the unfinished messages once nobody has received for this long. It exceeds the longest poll.
 const HANDOVER_DELAY: Duration = Duration::from_secs(30);
-/// Limits of the messages that are copied at a time. A single message may exceed the bytes.
-const MAX_COPIES: usize = 256;
-const MAX_COPIED_BYTES: u64 = 1 << 20;
 
 /// Waits can end while messages are copied, because the archive may be slow.
 pub(crate) async fn run(broker: Arc<Broker>, stop: CancellationToken) {
@@ -103,7 +100,7 @@ fn advance(
         let now = ReleaseInput {
             dead_letter_changes: broker.dead_letters.changes(),
             dead_entries: state.scheduler.dead_entries(),
-            has_read_retries: has_read_retries(broker, subscription, &state),
+            has_read_retries: subscription.has_read_retries(broker, &state),
         };
         if checked.get(&name) != Some(&now) {
             changes.extend(released(broker, subscription, &state).into_iter().map(Change::Remove));
@@ -132,19 +129,10 @@ fn released(broker: &Broker, subscription: &ScheduledSubscription, state: &Subsc
         }
     }
     // A resent letter's copy takes the entry's place when it is read. So these have none, or one for members that pull.
-    if has_read_retries(broker, subscription, state) {
+    if subscription.has_read_retries(broker, state) {
         released.extend(resent);
     }
     released
-}
-
-fn has_read_retries(broker: &Broker, subscription: &ScheduledSubscription, state: &SubscriptionState) -> bool {
-    let mut retries =
-        subscription.sources(broker).filter(|source| source.kind != PopTopicKind::Normal && !source.is_overflow());
-    retries.all(|source| {
-        let next = subscription.position(broker, &state.scheduler, source).unwrap_or_default();
-        next >= broker.log.store.queue_end(subscription.topic_of(source.kind), source.queue)
-    })
 }
 
 async fn copy_forever(broker: &Arc<Broker>) {
@@ -163,7 +151,7 @@ async fn copy_forever(broker: &Arc<Broker>) {
     }
 }
 
-/// Returns true if it has copied messages.
+/// Returns true if it has done something.
 async fn copy_step(
     broker: &Arc<Broker>,
     subscription: &Arc<ScheduledSubscription>,
@@ -177,32 +165,7 @@ async fn copy_step(
         return make_dead_letters(broker, subscription, exhausted).await.map(|()| true);
     }
     let is_abandoned = broker.clock.uptime().saturating_sub(received_at) > HANDOVER_DELAY;
-    if is_abandoned && broker.is_pulled(&subscription.group, &subscription.topic) {
-        return hand_over(broker, subscription).await;
-    }
-    Ok(false)
-}
-
-fn first_entries<'e>(broker: &Broker, entries: impl Iterator<Item = (EntryId, &'e Entry)>) -> Vec<(EntryId, Entry)> {
-    let mut room = MAX_COPIED_BYTES.min(broker.log.store.segment_bytes() / 16);
-    let fits = |(_, entry): &(EntryId, &Entry)| {
-        let has_room = room > 0;
-        room = room.saturating_sub(entry.bytes.into());
-        has_room
-    };
-    entries.take(MAX_COPIES).take_while(fits).map(|(id, entry)| (id, entry.clone())).collect()
-}
-
-async fn read(
-    broker: &Arc<Broker>,
-    subscription: &ScheduledSubscription,
-    entries: &[(EntryId, Entry)],
-) -> ReadMessages {
-    let mut messages = ReadMessages::default();
-    let alive = entries.iter().filter(|(_, entry)| !entry.state.is_dead());
-    let missing = messages.read_in_memory(broker, subscription, alive.map(|(_, entry)| entry.place));
-    messages.read(broker, subscription, missing).await;
-    messages
+    hand_over::step(broker, subscription, is_abandoned).await
 }
 
 /// What has become of an exhausted entry.
@@ -222,7 +185,7 @@ async fn make_dead_letters(
     exhausted: Vec<(EntryId, Entry)>,
 ) -> Result<(), BrokerError> {
     broker.replication.check_replicas()?;
-    let messages = read(broker, subscription, &exhausted).await;
+    let messages = ReadMessages::of_entries(broker, subscription, &exhausted).await;
     let (shared, entries) = (subscription.clone(), exhausted.clone());
     let burials = broker.run_blocking(move |broker| append_letters(broker, &shared, &entries, &messages)).await?;
     broker.log.wait_for_commit(broker.log.store.end()).await?;
@@ -299,38 +262,4 @@ fn dead_letter(
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-/// Moves the next entries to the retry topic, from which `retry_moves.rs` passes them on. Closes the scheduler after the
-/// last one. Returns true if it has moved some.
-async fn hand_over(broker: &Arc<Broker>, subscription: &Arc<ScheduledSubscription>) -> Result<bool, BrokerError> {
-    let entries = {
-        let mut state = subscription.lock();
-        if state.scheduler.len() == 0 {
-            if state.is_published() {
-                subscription.write(broker, &mut state, vec![Change::Close])?;
-                info!(group = %subscription.group, topic = %subscription.topic, "the group pulls now, so it orders for itself");
-            }
-            return Ok(false);
-        }
-        first_entries(broker, state.scheduler.entries(None))
-    };
-    let messages = read(broker, subscription, &entries).await;
-    let (group, topic) = (subscription.group.clone(), subscription.topic.clone());
-    let retries = broker.run_blocking(move |broker| broker.pop_retry_topic(&group, &topic)).await?;
-    broker.log.store.check_reserve(AppendPriority::Delivery, 0)?;
-    let mut state = subscription.lock();
-    let (mut changes, mut copies) = (Vec::new(), Vec::new());
-    // An entry that has changed meanwhile goes in the next step, and the later ones must not pass it.
-    for (id, entry) in entries.iter().take_while(|(id, entry)| state.scheduler.get(*id) == Some(entry)) {
-        match messages.get(entry.place) {
-            EntryMessage::Found(stored) => {
-                copies.push(copy_for(broker, stored, &retries.topic_name, QueueId(0), entry.failed_attempts))
-            }
-            EntryMessage::Unreadable if !entry.state.is_dead() => break,
-            EntryMessage::Unreadable | EntryMessage::Gone => {}
-        }
-        changes.push(Change::Remove(*id));
-    }
-    Ok(subscription.write_with_copies(broker, &mut state, changes, copies)?.is_some())
 }

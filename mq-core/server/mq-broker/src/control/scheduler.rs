@@ -92,7 +92,7 @@ mod tests {
     use mq_protocol::pop::PopTopicKind;
 
     use super::*;
-    use crate::delivery::scheduler::{Entry, EntryId, Filter, KeyHash, Place, Source, Span, State};
+    use crate::delivery::scheduler::{Entry, EntryId, Filter, HandOver, KeyHash, Place, Source, Span, State};
 
     #[test]
     fn record_has_the_documented_bytes() {
@@ -107,6 +107,8 @@ mod tests {
             delivered_at: Some(UnixMillis(5)),
             state: State::Retrying(Span { start: UnixMillis(6), end: UnixMillis(7) }),
             error: Some("e".into()),
+            max_retries: Some(3),
+            expiries: 2,
         };
         let changes = vec![
             Change::Put(EntryId(8), entry),
@@ -114,16 +116,17 @@ mod tests {
             Change::Position(source, QueueOffset(1)),
             Change::AddFilter(Filter("TAG".into(), "*".into())),
             Change::Close,
+            Change::HandOver(HandOver::Moved),
         ];
         let record = SchedulerRecord { copies: 2, base: QueueOffset(1), group: "g".into(), topic: "T".into(), changes };
         let message = record.message(SocketAddr::from(([127, 0, 0, 1], 1)), UnixMillis(1));
         let parts: [&[u8]; 6] = [
-            &[2, 1, 1, b'g', 1, b'T', 5],
-            &[0, 8, 2, 3, 0xac, 2, 0, 1, 9, 1, 100, 4, 1, 10, 2, 12, 14, 1, 1, b'e'],
+            &[2, 1, 1, b'g', 1, b'T', 6],
+            &[0, 8, 2, 3, 0xac, 2, 0, 1, 9, 1, 100, 4, 1, 10, 2, 12, 14, 1, 1, b'e', 1, 3, 2],
             &[1, 7],
             &[2, 2, 3, 1],
             b"\x04\x03TAG\x01*",
-            &[6],
+            &[6, 7, 2],
         ];
         assert_eq!(message.body, parts.concat());
         assert_eq!(SchedulerRecord::copies_after(&message), Some(2));

@@ -47,6 +47,7 @@ pub(crate) enum KeyOrderSupport {
 #[derive(Clone, Debug)]
 pub(crate) struct PopOptions {
     pub(crate) max_messages: usize,
+    pub(crate) max_retries: Option<u32>,
     pub(crate) invisible_time: i64,
     /// If true, a group without an offset starts at the last message, otherwise at the first.
     pub(crate) from_last: bool,

@@ -8,7 +8,8 @@ use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 
 use super::handlers::{
-    admin, cluster, consume, dead_letters, describe, drain, groups, lite, produce, queries, replica, settle, users,
+    admin, cluster, consume, dead_letters, deliveries, describe, drain, groups, lite, produce, queries, replica,
+    settle, users,
 };
 use super::reply::HandlerResult;
 use crate::broker::Requirement;
@@ -54,6 +55,9 @@ fn find(code: i32) -> Option<RequestTableRow> {
         ACK_MESSAGE | BATCH_ACK_MESSAGE => RequestTableRow { operation: Ack, handler: RequestHandlerKind::Ack },
         CHANGE_MESSAGE_INVISIBLETIME => single(ChangeInvisibleTime, settle::change_invisible_time),
         CONSUMER_SEND_MSG_BACK => single(SendBack, settle::send_back),
+        RECEIVE_MESSAGES => single(Pop, deliveries::receive),
+        AWAIT_MESSAGE => single(Pop, deliveries::await_message),
+        SETTLE_MESSAGES => single(Ack, deliveries::settle),
         QUERY_ASSIGNMENT => single(QueryAssignment, groups::assignment),
         HEART_BEAT => single(Heartbeat, groups::heartbeat),
         UNREGISTER_CLIENT => single(Unregister, groups::unregister),
@@ -110,6 +114,7 @@ fn find(code: i32) -> Option<RequestTableRow> {
         QUERY_RELAY => single(DescribeGroup, describe::query_relay),
         FORGET_OUTBOX => single(ForgetOutbox, admin::forget_outbox),
         IS_POPPED => single(DescribePop, describe::is_popped),
+        LIST_STUCK_KEYS => single(DescribePop, deliveries::stuck_keys),
         GET_ALL_TOPIC_CONFIG => single(List, describe::topics),
         GET_ALL_SUBSCRIPTIONGROUP_CONFIG => single(List, describe::groups),
         GET_ALL_MESSAGE_REQUEST_MODE => single(List, describe::request_modes),
@@ -255,7 +260,10 @@ mod tests {
 
     #[test]
     fn only_idempotent_requests_are_retried() {
-        assert_eq!(codes(Operation::is_retryable), [11, 14, 30, 31, 34, 37, 38, 41, 361, 400, 200_050, 200_054]);
+        assert_eq!(
+            codes(Operation::is_retryable),
+            [11, 14, 30, 31, 34, 37, 38, 41, 361, 400, 7050, 7051, 200_050, 200_054]
+        );
     }
 
     #[test]

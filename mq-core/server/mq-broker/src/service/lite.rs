@@ -224,6 +224,7 @@ fn received(
         lite_topic: Some(name.to_owned()),
     };
     ReceivedMessage {
+        follows_previous: false,
         stored: StoredMessage { queue_offset: offset, ..stored },
         receipt: PopReceipt::new(request.group.clone(), request.topic.clone(), handle),
         failed_attempts: message.attempts.saturating_sub(1).cast_signed(),

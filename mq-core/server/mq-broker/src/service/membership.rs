@@ -24,7 +24,7 @@ use crate::tables::topics::TopicTable;
 
 /// What this broker offers beyond Apache's, for the SDK.
 const CAPABILITIES: &str = "end-transaction-answer,checkback-topics,first-verdict,shared-verdict,delay-from-commit,\
-                            predecessors,max-checks";
+                            predecessors,max-checks,scheduled-delivery";
 
 #[derive(Clone, Debug)]
 pub struct HeartbeatRequest {
@@ -81,11 +81,11 @@ impl Service {
         })
     }
 
-    /// Returns the client ids of a consumer group. It fails instead of returning none, because a client would drop its
-    /// queues.
+    /// Returns the client ids among which a consumer group divides its queues. It fails instead of returning none, because
+    /// a client would drop its queues.
     pub fn members(&self, from: &Connection, group: &str) -> PendingResult<'_, Vec<String>> {
         self.begin(from, Operation::ListMembers, [Target::Group(group)]).run(|broker| {
-            let ids = broker.peers.clients.consumer(group, ConsumerGroup::client_ids).unwrap_or_default();
+            let ids = broker.peers.clients.consumer(group, ConsumerGroup::allocating_client_ids).unwrap_or_default();
             if ids.is_empty() { Err(BrokerError::no_members(group)) } else { ready(ids) }
         })
     }
@@ -109,6 +109,10 @@ impl Service {
             let queues = mq_set
                 .into_iter()
                 .filter(|queue| exists(&broker.settings.config, &broker.metadata.topics, queue))
+                // A scheduler first hands its unfinished messages over, which precede those of the queue.
+                .filter(|queue| {
+                    broker.schedulers.get(&group, &queue.topic).is_none() || !broker.is_pulled(&group, &queue.topic)
+                })
                 .collect();
             ready(broker.leader_state.queue_locks.lock(&group, &client_id, queues, broker.clock.uptime()))
         })
@@ -164,6 +168,11 @@ fn register(
     data.consumer_data_set.retain(|_| is_known.next().unwrap_or(false));
     let unknown = groups.into_iter().find_map(Result::err);
     drop_invalid_topics(&metadata.topics, &mut data);
+    // Such a member sends the same heartbeat to brokers from which it pulls. Here it does not read its retry topic.
+    for consumer in data.consumer_data_set.iter_mut().filter(|consumer| consumer.checkback_receives) {
+        let retries = topic::retry_topic(&consumer.group_name);
+        consumer.subscription_data_set.retain(|subscribed| subscribed.topic != retries);
+    }
     let known_before = peers.clients.knows_subscriptions(from.id(), &data);
     let heartbeat = Heartbeat { connection: from, language, version, grpc_version, data: &data, now: clock.uptime() };
     let changed = peers.clients.heartbeat(&heartbeat)?;

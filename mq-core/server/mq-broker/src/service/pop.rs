@@ -20,7 +20,7 @@ use super::pop_scan::{self, PopReadTier};
 use super::pull_rules::check_filter_enabled;
 use super::read_rules::{admit_read, check_predecessor, subscription};
 use super::receipts::millis;
-use super::scheduled_pop::{self, ScheduledPop};
+use super::scheduled_pop::{self, PopRoute, ScheduledPop};
 use super::scheduled_state;
 use super::throttle::ReadPermit;
 use super::{Completion, CompletionResult, Operation, PendingResult, PopResult, PopStatus, Service};
@@ -30,7 +30,7 @@ use crate::delivery::lite::LitePopRequest;
 use crate::delivery::pop::GroupQueue;
 use crate::delivery::scheduler::Place;
 use crate::error::{BrokerError, ErrorKind};
-use crate::limits::MAX_INVISIBLE;
+use crate::limits::{MAX_INVISIBLE, MAX_RECEIPTS};
 use crate::peers::clients::{FilterConflict, GroupTopic};
 use crate::peers::connection::{Connection, PollResumeTarget};
 use crate::peers::held_pops::{HeldPop, KeyOrderSupport, PendingPop, PopOptions, PopRequest};
@@ -51,7 +51,7 @@ pub struct ReceiveRequest {
     /// `TAG` or `SQL92`.
     pub filter_type: ByteString,
     pub filter: String,
-    /// A pop returns at most [`MAX_MESSAGES`], whatever this says.
+    /// A pop returns at most [`MAX_MESSAGES`], or [`MAX_RECEIPTS`] from a scheduler that the member has asked for.
     pub max_messages: usize,
     /// `None`: the group's `consumeTimeoutMinute` applies.
     pub invisible_time: Option<Duration>,
@@ -65,6 +65,8 @@ pub struct ReceiveRequest {
     pub is_orderly: bool,
     /// The broker schedules the group's deliveries from now on, and the member runs the messages of a key in their order.
     pub orders_by_key: bool,
+    /// The member's own limit of retries, instead of the group's.
+    pub max_retries: Option<u32>,
 }
 
 impl ReceiveRequest {
@@ -244,7 +246,8 @@ fn start(
     }
     let filter = register_filter(broker, from, request, mode)?;
     admitted.pop = Some(PopOptions {
-        max_messages,
+        max_messages: if request.orders_by_key { request.max_messages.clamp(1, MAX_RECEIPTS) } else { max_messages },
+        max_retries: request.max_retries,
         invisible_time: millis(invisible_time),
         from_last: !request.from_first,
         selector: filter.clone(),
@@ -270,7 +273,8 @@ fn start_waiting(broker: &Arc<Broker>, from: &Connection, request: &ReceiveReque
         pop: None,
     };
     let selector = register_filter(broker, from, request, PopMode::Managed)?;
-    let options = PopOptions { max_messages: 0, invisible_time: 0, from_last: !request.from_first, selector };
+    let options =
+        PopOptions { max_messages: 0, max_retries: None, invisible_time: 0, from_last: !request.from_first, selector };
     set_group_start(broker, &notification, &options);
     let poll = new_poll(broker, notification, Some(options.selector), wait, PollResumeTarget::Task);
     try_poll(broker, from, poll)?.and_then(|result| match result.status {
@@ -385,16 +389,10 @@ fn resume(broker: &Arc<Broker>, from: &Connection, poll: PendingPop) -> Completi
 fn try_poll(broker: &Arc<Broker>, from: &Connection, mut poll: PendingPop) -> CompletionResult<PopResult> {
     let PopRequest { group, topic, queue_id, pop, .. } = &poll.request;
     let config = broker.metadata.groups.get(group);
-    let scheduled = scheduled_pop::subscription(broker, &poll.request)
-        .or_else(|| scheduled_pop::create_if_asked(broker, &poll.request, config.as_deref()?));
-    let turn = match &scheduled {
-        // Both kinds of members would get the same messages.
-        Some(subscription) if broker.is_pulled(group, topic) => {
-            subscription.lock().received_at = broker.clock.uptime();
-            Err(Instant::now() + PULLING_MEMBER_WAIT)
-        }
-        Some(_) => Ok(()),
-        None => check_predecessor(broker, group, topic, || poll.request.order),
+    let (scheduled, turn) = match scheduled_pop::route(broker, &poll.request, config.as_deref()) {
+        PopRoute::Scheduler(subscription) => (Some(subscription), Ok(())),
+        PopRoute::Queues => (None, check_predecessor(broker, group, topic, || poll.request.order)),
+        PopRoute::AfterPulls => (None, Err(Instant::now() + PULLING_MEMBER_WAIT)),
     };
     if let Err(retry_at) = turn {
         return hold_throttled(broker, from, poll, retry_at);
@@ -483,6 +481,7 @@ fn has_message(
             broker,
             &subscription,
             filter,
+            request.key_order,
             check_predecessor(broker, group, topic, || true).is_ok(),
         ),
         _ => pop_scan::has_message(broker, request, conflict),
@@ -622,7 +621,7 @@ fn attempt(
     if let Some(limit) = broker.delivery.pops.reached_limit(&poll.request.group) {
         return Some(without_messages(&*broker.clock, poll, limit_reached(limit)));
     }
-    let permitted = PopOptions { max_messages: permit.messages(), ..options.clone() };
+    let permitted = PopOptions { max_messages: permit.messages().min(MAX_MESSAGES), ..options.clone() };
     match pop_scan::take(broker, &poll.request, &permitted, source, reader) {
         Err(error) => Some(Err(error)),
         Ok(result) if result.shares.is_empty() => None,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mq_protocol::pop::{PopTopicKind, ReceiptHandle, SCHEDULED};
+use mq_protocol::pop::{ORDERLY, PopTopicKind, ReceiptHandle, SCHEDULED};
 use mq_protocol::record::{RecordError, StoredMessage};
 use mq_protocol::{ByteString, Bytes};
 use tracing::{debug, error};
@@ -20,6 +20,8 @@ pub struct ReceivedMessage {
     pub receipt: PopReceipt,
     /// How often the group has failed to process the message.
     pub failed_attempts: i32,
+    /// True if the member must finish the previous message of its batch first.
+    pub follows_previous: bool,
 }
 
 /// The messages of one receive. Dropping it returns them to the group at once, without counting an attempt, unless
@@ -33,7 +35,7 @@ pub struct ReceivedBatch {
 impl Service {
     /// Pops from all queues of a topic, or from the connection's lite topics, in the order that the group's settings
     /// ask for. Messages that have used up their attempts become dead letters instead, unless the request itself asks
-    /// for order. The batch may be empty.
+    /// for order and has no limit. The batch may be empty.
     pub fn receive<'s>(
         &'s self,
         from: &Connection,
@@ -42,14 +44,15 @@ impl Service {
         let batch = ReceivedBatch { service: self.clone(), from: from.clone(), messages: Vec::new() };
         let group = request.group.clone();
         let topic = request.topic.clone();
-        let limits_attempts = !request.is_orderly;
+        let limits_attempts = !request.is_orderly || request.max_retries.is_some();
+        let own_limit = request.max_retries.map(|limit| i32::try_from(limit).unwrap_or(i32::MAX));
         // The batch takes the messages as soon as they are popped. If the caller cancels during the wait for the disk,
         // dropping the batch returns them to the group.
         let outcome =
             self.pop(from, request, PopMode::Managed).and_then(move |popped| batch.fill(&group, &topic, popped));
         async move {
             let mut batch = self.complete(outcome).await?;
-            while limits_attempts && let Some(at) = batch.first_exhausted() {
+            while limits_attempts && let Some(at) = batch.first_exhausted(own_limit) {
                 // Boxed, so that a waiting receive does not keep the memory of this rare case.
                 let moved = Box::pin(self.move_to_dead_letters(&batch.from, None, &batch.messages[at].receipt)).await;
                 match moved {
@@ -77,11 +80,11 @@ impl ReceivedBatch {
     }
 
     /// Returns the index of the first message that has used up its attempts.
-    fn first_exhausted(&self) -> Option<usize> {
+    fn first_exhausted(&self, own_limit: Option<i32>) -> Option<usize> {
         let group = self.service.broker.metadata.groups.get(&self.messages.first()?.receipt.group)?;
         // A scheduler makes its own dead letters.
         let is_exhausted = |message: &ReceivedMessage| {
-            message.failed_attempts > retry_limit(None, &group) && message.receipt.handle.revive_qid != SCHEDULED
+            message.failed_attempts > retry_limit(own_limit, &group) && message.receipt.handle.revive_qid != SCHEDULED
         };
         self.messages.iter().position(is_exhausted)
     }
@@ -119,7 +122,8 @@ impl ReceivedBatch {
             let counts = popped.delivery_counts.get(&(share.mark, share.queue_id));
             let failed_attempts = retries.saturating_add(counts.map_or(0, |counts| counts.get(offset)));
             let receipt = PopReceipt::new(group.clone(), topic.clone(), handle);
-            self.messages.push(ReceivedMessage { stored, receipt, failed_attempts });
+            let follows_previous = popped.revive_qid == ORDERLY && share.offsets.first() != Some(&offset);
+            self.messages.push(ReceivedMessage { stored, receipt, failed_attempts, follows_previous });
         }
         Ok(self)
     }

@@ -17,7 +17,7 @@ use crate::broker::scheduling::{
 };
 use crate::broker::{Broker, QueueReader};
 use crate::delivery::pop::GroupQueue;
-use crate::delivery::scheduler::{Change, Entry, EntryId, Place, Span, State, Wanted};
+use crate::delivery::scheduler::{Change, Entry, EntryId, HandOver, Place, Span, State, Wanted};
 use crate::error::BrokerError;
 use crate::peers::held_pops::{KeyOrderSupport, PopOptions, PopRequest};
 use crate::peers::selector::MessageSelector;
@@ -37,17 +37,46 @@ pub(super) fn subscription(broker: &Broker, request: &PopRequest) -> Option<Arc<
     }
 }
 
-/// Creates a scheduler if the member or the group asks for one.
-pub(super) fn create_if_asked(
-    broker: &Broker,
-    request: &PopRequest,
-    group: &SubscriptionGroupConfig,
-) -> Option<Arc<ScheduledSubscription>> {
-    let PopRequest { topic, key_order, order, pop, .. } = request;
-    let is_asked = match key_order {
+/// Where a receive gets its messages.
+pub(super) enum PopRoute {
+    Scheduler(Arc<ScheduledSubscription>),
+    Queues,
+    /// It waits for members that pull, because both would get the same messages.
+    AfterPulls,
+}
+
+/// Decides who serves a receive, and creates a scheduler if the member or the group asks for one.
+pub(super) fn route(broker: &Broker, request: &PopRequest, config: Option<&SubscriptionGroupConfig>) -> PopRoute {
+    let PopRequest { group, topic, pop, .. } = request;
+    let existing = subscription(broker, request);
+    if existing.is_none() && !config.is_some_and(|config| is_asked(broker, request, config)) {
+        return PopRoute::Queues;
+    }
+    let now = broker.clock.uptime();
+    // A member that has only lost its connection relies on its locks.
+    let is_pulled = broker.is_pulled(group, topic) || broker.leader_state.queue_locks.holds_in(group, topic, now);
+    match existing {
+        Some(subscription) => {
+            let mut state = subscription.lock();
+            if is_pulled || state.scheduler.hand_over() == HandOver::Moving {
+                state.received_at = now;
+                return PopRoute::AfterPulls;
+            }
+            drop(state);
+            PopRoute::Scheduler(subscription)
+        }
+        None if is_pulled => PopRoute::AfterPulls,
+        None if pop.is_some() => PopRoute::Scheduler(broker.schedulers.get_or_create(group, topic)),
+        None => PopRoute::Queues,
+    }
+}
+
+fn is_asked(broker: &Broker, request: &PopRequest, group: &SubscriptionGroupConfig) -> bool {
+    let topic = &request.topic;
+    let is_asked = match request.key_order {
         KeyOrderSupport::None => false,
-        KeyOrderSupport::Runs if !order => true,
-        KeyOrderSupport::Runs | KeyOrderSupport::Single => ConsumeOrder::of(group) == Some(ConsumeOrder::Key),
+        KeyOrderSupport::Single => ConsumeOrder::of(group) == Some(ConsumeOrder::Key),
+        KeyOrderSupport::Runs => true,
     };
     // Priorities contradict the order of the log.
     let is_possible = || {
@@ -58,7 +87,7 @@ pub(super) fn create_if_asked(
                 .get(topic)
                 .is_some_and(|config| TopicKind::from_attribute(&config) != TopicKind::Priority)
     };
-    (is_asked && pop.is_some() && is_possible()).then(|| broker.schedulers.get_or_create(&request.group, topic))
+    is_asked && is_possible()
 }
 
 /// Returns true if a receive may find a message.
@@ -66,11 +95,13 @@ pub(super) fn has_message(
     broker: &Broker,
     subscription: &ScheduledSubscription,
     filter: &Arc<MessageSelector>,
+    key_order: KeyOrderSupport,
     takes_keys: bool,
 ) -> bool {
     let state = subscription.lock();
     let filters = MemberFilters::new(&state, filter);
-    let wanted = Wanted { messages: 1, takes_runs: false, takes_keys, takes_tag: &|code| filters.takes_tag(code) };
+    let takes_runs = key_order == KeyOrderSupport::Runs;
+    let wanted = Wanted { messages: 1, takes_runs, takes_keys, takes_tag: &|code| filters.takes_tag(code) };
     state.scheduler.has_ready(wanted) || !subscription.unread(broker, &state).is_empty()
 }
 
@@ -98,14 +129,16 @@ impl ScheduledPop<'_> {
         let filters = subscription.note_receive(broker, &options.selector)?;
         let group = broker.metadata.group(&request.group)?;
         let obeys_keys = ConsumeOrder::of(&group) != Some(ConsumeOrder::None);
-        let intake = Intake { broker, subscription, filters: &filters, obeys_keys, is_orderly: request.order };
+        let intake = Intake { broker, subscription, filters: Some(&filters), obeys_keys, is_orderly: request.order };
         let mut failure = None;
-        for read in 0..MAX_READS {
+        let mut chosen_before = 0;
+        for _ in 0..MAX_READS {
             // Reading further ahead than needed would copy the backlog of a busy key.
             let chosen = self.choose(&subscription.lock(), &filters).len();
-            if chosen == options.max_messages || (chosen > 0 && read > 0) {
+            if chosen == options.max_messages || (chosen > 0 && chosen == chosen_before) {
                 break;
             }
+            chosen_before = chosen;
             match intake.read_more().await {
                 Ok(true) => tokio::task::consume_budget().await,
                 Ok(false) => break,
@@ -152,6 +185,10 @@ impl ScheduledPop<'_> {
     }
 
     fn choose(&self, state: &SubscriptionState, filters: &MemberFilters) -> Vec<EntryId> {
+        // The move may have begun after this receive.
+        if state.scheduler.hand_over() == HandOver::Moving {
+            return Vec::new();
+        }
         state.scheduler.choose(Wanted {
             messages: self.options.max_messages,
             takes_runs: self.request.key_order == KeyOrderSupport::Runs,
@@ -174,7 +211,7 @@ impl ScheduledPop<'_> {
         let invisible_time = Duration::from_millis(options.invisible_time.max(0).cast_unsigned());
         let mut popped = PopResult::new(request, PopStatus::Found, now);
         let mut changes = Vec::with_capacity(chosen.len());
-        let mut stopped_key = None;
+        let (mut stopped_key, mut previous_key) = (None, None);
         for (id, entry) in chosen {
             if entry.key.is_some() && entry.key == stopped_key {
                 continue;
@@ -182,8 +219,11 @@ impl ScheduledPop<'_> {
             match recipient(filters, entry, messages.get(entry.place)) {
                 Recipient::ThisMember(stored) => {
                     let delivered = state.scheduler.deliver(id, now, invisible_time);
+                    let delivered = Entry { max_retries: options.max_retries, ..delivered };
+                    let follows_previous = entry.key.is_some() && entry.key == previous_key;
+                    previous_key = entry.key;
                     popped.bytes += stored.size as usize;
-                    popped.decoded.push(self.received(id, &delivered, stored));
+                    popped.decoded.push(self.received(id, &delivered, stored, follows_previous));
                     changes.push(Change::Put(id, delivered));
                 }
                 Recipient::Later(delay) => {
@@ -210,7 +250,7 @@ impl ScheduledPop<'_> {
         Ok(Step::Done(Box::new(popped)))
     }
 
-    fn received(&self, id: EntryId, entry: &Entry, stored: &StoredMessage) -> ReceivedMessage {
+    fn received(&self, id: EntryId, entry: &Entry, stored: &StoredMessage, follows_previous: bool) -> ReceivedMessage {
         let PopRequest { group, topic, .. } = self.request;
         let handle = ReceiptHandle {
             start_offset: QueueOffset(id.0),
@@ -230,7 +270,12 @@ impl ScheduledPop<'_> {
         stored.message.queue_id = entry.origin().source.queue;
         stored.queue_offset = entry.origin().offset;
         let failed_attempts = entry.failed_attempts.try_into().unwrap_or(i32::MAX);
-        ReceivedMessage { stored, receipt: PopReceipt::new(group.clone(), topic.clone(), handle), failed_attempts }
+        ReceivedMessage {
+            stored,
+            receipt: PopReceipt::new(group.clone(), topic.clone(), handle),
+            failed_attempts,
+            follows_previous,
+        }
     }
 }
 

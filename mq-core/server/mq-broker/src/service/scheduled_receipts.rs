@@ -81,7 +81,7 @@ fn ack(
 ) -> Result<Option<LogOffset>, BrokerError> {
     let mut state = subscription.lock();
     let mut changes = Vec::with_capacity(receipts.len());
-    let mut frees_key = false;
+    let mut frees_others = false;
     for PopReceipt { handle, .. } in receipts {
         results.push(entry_of(broker, &state.scheduler, handle).and_then(|found| {
             if let Some((id, entry)) = found {
@@ -91,16 +91,17 @@ fn ack(
                 {
                     return Err(BrokerError::invalid_receipt(TOO_LATE));
                 }
-                frees_key |= entry
-                    .key
-                    .is_some_and(|key| state.scheduler.of_key(key).len() > 1 || state.scheduler.overflows(key));
+                frees_others |= entry.is_suspect()
+                    || entry
+                        .key
+                        .is_some_and(|key| state.scheduler.of_key(key).len() > 1 || state.scheduler.overflows(key));
                 changes.push(Change::Remove(id));
             }
             Ok(handle.clone())
         }));
     }
     let end = subscription.write(broker, &mut state, changes)?;
-    if frees_key {
+    if frees_others {
         subscription.wake(broker, &state);
     }
     Ok(end)
@@ -125,6 +126,7 @@ fn report(
             _ => Err(BrokerError::invalid_receipt(TOO_LATE)),
         };
     };
+    let was_suspect = entry.is_suspect();
     let (outcome, error) = outcome_of(broker, &subscription.group, entry, settlement)?;
     let time = if let Outcome::Hidden { time, .. } = outcome { time } else { Duration::ZERO };
     if !time.is_zero() && now.since(handle.pop_time) > MAX_RENEWAL {
@@ -136,7 +138,7 @@ fn report(
     let changes =
         state.scheduler.report(id, outcome, error.map(Arc::from), now, broker.max_retries(&subscription.group));
     let end = subscription.write(broker, &mut state, changes)?;
-    if state.scheduler.get(id).is_some_and(|entry| entry.state == State::Queued) {
+    if was_suspect || state.scheduler.get(id).is_some_and(|entry| entry.state == State::Queued) {
         subscription.wake(broker, &state);
     }
     let invisible_time = now.0.saturating_add(millis(time)).saturating_sub(handle.pop_time.0);

@@ -1,15 +1,71 @@
-//! Tells an operator what a message of a scheduled group waits for.
+//! Tells what a scheduled group has not finished, and what its messages wait for.
 
-use mq_protocol::body::{DeliveryWait, KeyHolderState, PoppedMessageState};
-use mq_protocol::ids::QueueId;
+use mq_protocol::body::{DeliveryWait, KeyHolderState, MAX_STUCK_KEYS, MessageQueue, PoppedMessageState, StuckKey};
+use mq_protocol::header::QueryConsumerOffset;
+use mq_protocol::ids::{QueueId, QueueOffset};
 use mq_protocol::properties::name;
 use mq_protocol::record::StoredMessage;
-use mq_protocol::topic;
+use mq_protocol::{ByteString, topic};
 
+use super::completion::ready;
+use super::{Operation, PendingResult, Service};
 use crate::broker::dead_letters::unique_key;
 use crate::broker::scheduling::ScheduledSubscription;
-use crate::broker::{Broker, LogRead};
-use crate::delivery::scheduler::{Entry, KeyHash, Place, Scheduler, State};
+use crate::broker::{Broker, LogRead, Target};
+use crate::delivery::scheduler::{Entry, HandOver, KeyHash, Place, Scheduler, State};
+use crate::peers::connection::Connection;
+
+impl Service {
+    /// Returns the keys whose next message has failed, at most [`MAX_STUCK_KEYS`] of each topic.
+    pub fn stuck_keys(&self, from: &Connection, group: ByteString) -> PendingResult<'_, Vec<StuckKey>> {
+        self.begin(from, Operation::DescribePop, [Target::Group(&group)]).run_blocking(move |broker| {
+            let mut keys = Vec::new();
+            for subscription in broker.schedulers.of_group(&group) {
+                let entries: Vec<_> = subscription.lock().scheduler.stuck().take(MAX_STUCK_KEYS).cloned().collect();
+                keys.extend(entries.iter().map(|entry| stuck_key(broker, &subscription, entry)));
+            }
+            ready(keys)
+        })
+    }
+
+    /// The caller has admitted its client.
+    pub(crate) fn count_stuck_keys(&self, group: &str, topic: &str) -> usize {
+        self.broker.schedulers.get(group, topic).map_or(0, |subscription| subscription.lock().scheduler.stuck().len())
+    }
+
+    /// Returns an offset before which a scheduler has no unfinished message of a queue. The caller has admitted its client.
+    pub(crate) fn oldest_unfinished(&self, query: &QueryConsumerOffset) -> Option<QueueOffset> {
+        let (subscription, source) = self.broker.scheduler_of(&query.consumer_group, &query.topic, query.queue_id)?;
+        let scheduler = &subscription.lock().scheduler;
+        // The scheduler does not know where these messages have come from.
+        if scheduler.keys_without_entries() > 0 || scheduler.hand_over() != HandOver::None {
+            return Some(QueueOffset::ZERO);
+        }
+        scheduler.first_from(Place { source, offset: QueueOffset::ZERO }).map(|(offset, _)| offset)
+    }
+}
+
+fn stuck_key(broker: &Broker, subscription: &ScheduledSubscription, entry: &Entry) -> StuckKey {
+    let (stored, error) = message_and_error(broker, subscription, entry);
+    let error = error.unwrap_or_else(|| "no consumer has reported an error".to_owned());
+    let Place { source, offset } = entry.origin();
+    StuckKey {
+        key: stored
+            .as_ref()
+            .and_then(|stored| stored.message.property(name::SHARDING_KEY))
+            .unwrap_or_default()
+            .to_owned(),
+        queue: MessageQueue {
+            topic: subscription.topic_of(source.kind).to_string(),
+            broker_name: broker.settings.config.broker_name.clone(),
+            queue_id: source.queue.0,
+        },
+        offset,
+        attempts: entry.failed_attempts.into(),
+        since: stored.map(|stored| stored.message.born_timestamp).unwrap_or_default(),
+        error: if entry.state.is_dead() { format!("a dead letter: {error}") } else { error },
+    }
+}
 
 /// `stored` is the message at `origin`. `None`: the scheduler has finished it, or has not read it. It may wait for the
 /// disk.
@@ -59,25 +115,32 @@ fn overflowed_key(scheduler: &Scheduler, origin: Place, stored: &StoredMessage) 
     (scheduler.overflows(key) && is_later && is_read).then_some(key)
 }
 
-fn behind(broker: &Broker, subscription: &ScheduledSubscription, first: &Entry) -> DeliveryWait {
-    let Place { source, offset } = first.place;
-    let read = match first.state {
+/// Returns an entry's message or dead letter, unless it is only in the archive, and its last error.
+fn message_and_error(
+    broker: &Broker,
+    subscription: &ScheduledSubscription,
+    entry: &Entry,
+) -> (Option<StoredMessage>, Option<String>) {
+    let Place { source, offset } = entry.place;
+    let read = match entry.state {
         State::Dead { letter, .. } => {
             broker.log.message_in_queue(&topic::dead_letter_topic(&subscription.group), QueueId(0), letter)
         }
         _ => broker.log.message_in_queue(subscription.topic_of(source.kind), source.queue, offset),
     };
     let stored = if let Ok(LogRead::Local(stored)) = read { stored } else { None };
+    let error = entry.error.as_deref().or_else(|| stored.as_ref()?.message.property(name::HANDLER_ERROR));
+    let error = error.map(str::to_owned);
+    (stored, error)
+}
+
+fn behind(broker: &Broker, subscription: &ScheduledSubscription, first: &Entry) -> DeliveryWait {
+    let (stored, error) = message_and_error(broker, subscription, first);
     let state = match first.state {
         State::Queued => KeyHolderState::Ready,
         State::InFlight { .. } => KeyHolderState::InFlight,
         State::Retrying(time) => KeyHolderState::Retry { at: time.end.0 },
         State::Exhausted | State::Dead { .. } => KeyHolderState::DeadLetter,
     };
-    let error = first.error.as_deref().or_else(|| stored.as_ref()?.message.property(name::HANDLER_ERROR));
-    DeliveryWait::Key {
-        message_id: stored.as_ref().map(|stored| unique_key(stored).into_owned()),
-        state,
-        error: error.map(str::to_owned),
-    }
+    DeliveryWait::Key { message_id: stored.as_ref().map(|stored| unique_key(stored).into_owned()), state, error }
 }

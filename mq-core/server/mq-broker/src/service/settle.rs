@@ -85,16 +85,21 @@ impl Service {
         let admission = self.begin(from, operation, receipts.iter().map(PopReceipt::target));
         admission.run(|broker| {
             check_count(&receipts)?;
+            if !receipts.iter().any(is_scheduled) {
+                return self.settle_unscheduled(from, receipts, settlement);
+            }
             let kinds: Vec<bool> = receipts.iter().map(is_scheduled).collect();
             let (scheduled, others): (Vec<_>, Vec<_>) = receipts.into_iter().partition(is_scheduled);
             let (results, end) = scheduled_receipts::settle(broker, &scheduled, &settlement)?;
             if others.is_empty() {
                 return Ok(Completion::appended(&broker.log, end, results));
             }
-            self.settle_unscheduled(from, others, settlement)?.and_then(move |others| {
-                let (mut scheduled, mut others) = (results.into_iter(), others.into_iter());
-                Ok(kinds.into_iter().filter_map(|kind| if kind { scheduled.next() } else { others.next() }).collect())
-            })
+            let (service, others) = (self.clone(), self.settle_unscheduled(from, others, settlement));
+            Ok(Completion::from_future(async move {
+                let (mut scheduled, mut others) = (results.into_iter(), service.complete(others).await?.into_iter());
+                let merged = kinds.into_iter().filter_map(|kind| if kind { scheduled.next() } else { others.next() });
+                Ok(Completion::appended(&service.broker.log, end, merged.collect()))
+            }))
         })
     }
 

@@ -78,6 +78,11 @@ impl QueueLocks {
         self.groups.lock().get(group).is_some_and(|locks| locks.values().any(|lock| lock.is_live(now)))
     }
 
+    pub(crate) fn holds_in(&self, group: &str, topic: &str, now: Duration) -> bool {
+        let is_held = |(queue, lock): (&MessageQueue, &QueueLock)| queue.topic == topic && lock.is_live(now);
+        self.groups.lock().get(group).is_some_and(|locks| locks.iter().any(is_held))
+    }
+
     pub(crate) fn expire(&self, now: Duration) {
         self.groups.lock().retain(|_, locks| {
             self.note(locks.extract_if(|_, lock| !lock.is_live(now)).count() > 0);

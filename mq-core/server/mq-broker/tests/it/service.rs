@@ -52,6 +52,7 @@ fn receive_request(wait: Duration) -> ReceiveRequest {
         from_first: false,
         is_orderly: false,
         orders_by_key: false,
+        max_retries: None,
     }
 }
 

@@ -144,6 +144,7 @@ pub(crate) fn read_request(
         from_first: has_header(metadata::CONSUME_FROM, "first"),
         is_orderly: has_header(metadata::CONSUME_ORDER, "true"),
         orders_by_key: has_header(metadata::CONSUME_ORDER, "key"),
+        max_retries: None,
     })
 }
 

@@ -318,6 +318,7 @@ impl Member {
             from_first: false,
             is_orderly: false,
             orders_by_key: false,
+            max_retries: None,
         };
         let mut batch = self.service.receive(&self.connection, &request).await.unwrap();
         let messages = batch.messages().to_vec();

@@ -18,7 +18,9 @@ use super::subscription::{ScheduledSubscription, SubscriptionState};
 use crate::broker::Broker;
 use crate::broker::dead_letters::RangeRead;
 use crate::delivery::pop::GroupQueue;
-use crate::delivery::scheduler::{Admission, Arrival, Change, KeyHash, MAX_OVERFLOW_QUEUES, OriginHash, Place, Source};
+use crate::delivery::scheduler::{
+    Admission, Arrival, Change, HandOver, KeyHash, MAX_OVERFLOW_QUEUES, OriginHash, Place, Source,
+};
 use crate::error::{BrokerError, ErrorKind};
 
 /// Limits of one admission, whose changes and copies are one append. A single message may exceed the bytes.
@@ -35,7 +37,8 @@ const GUARANTEED_ENTRIES: usize = 10_000;
 pub(crate) struct Intake<'i> {
     pub(crate) broker: &'i Arc<Broker>,
     pub(crate) subscription: &'i ScheduledSubscription,
-    pub(crate) filters: &'i MemberFilters,
+    /// `None`: it reads only overflow queues, whose messages have matched a filter before.
+    pub(crate) filters: Option<&'i MemberFilters>,
     /// False if the group has opted out of order by key.
     pub(crate) obeys_keys: bool,
     pub(crate) is_orderly: bool,
@@ -75,11 +78,30 @@ impl ScheduledSubscription {
             };
             (from < end && is_open).then_some((source, from))
         };
-        self.sources(broker).filter_map(unread).collect()
+        let is_read = |source: &Source| match state.scheduler.hand_over() {
+            HandOver::None => true,
+            HandOver::Moving => source.is_overflow(),
+            HandOver::Moved => source.kind != PopTopicKind::Normal,
+        };
+        self.sources(broker).filter(is_read).filter_map(unread).collect()
+    }
+
+    pub(crate) fn has_read_retries(&self, broker: &Broker, state: &SubscriptionState) -> bool {
+        let mut retries =
+            self.sources(broker).filter(|source| source.kind != PopTopicKind::Normal && !source.is_overflow());
+        retries.all(|source| {
+            let next = self.position(broker, &state.scheduler, source).unwrap_or_default();
+            next >= broker.log.store.queue_end(self.topic_of(source.kind), source.queue)
+        })
     }
 }
 
-impl Intake<'_> {
+impl<'i> Intake<'i> {
+    /// Returns the intake of a scheduler that is moving its messages to members that pull.
+    pub(crate) fn of_overflows(broker: &'i Arc<Broker>, subscription: &'i ScheduledSubscription) -> Self {
+        Self { broker, subscription, filters: None, obeys_keys: true, is_orderly: false }
+    }
+
     /// Reads the next messages of each queue. Returns false if there are none.
     pub(crate) async fn read_more(&self) -> Result<bool, BrokerError> {
         let Self { broker, subscription, .. } = *self;
@@ -192,8 +214,7 @@ impl Intake<'_> {
         let properties = &stored.message.properties;
         let hook = self.broker.read_hook(&self.subscription.group, self.obeys_keys || self.is_orderly);
         (source.kind != PopTopicKind::Normal
-            || self.filters.own.wants(properties)
-            || self.filters.other_wants(properties))
+            || self.filters.is_none_or(|filters| filters.own.wants(properties) || filters.other_wants(properties)))
             && hook.is_none_or(|hook| hook.allows_message(stored))
     }
 

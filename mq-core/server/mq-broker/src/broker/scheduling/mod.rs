@@ -11,6 +11,6 @@ mod table;
 
 pub(crate) use self::filters::MemberFilters;
 pub(crate) use self::intake::{Intake, copy_for};
-pub(crate) use self::reads::{EntryMessage, ReadMessages};
+pub(crate) use self::reads::{EntryMessage, ReadMessages, first_entries};
 pub(crate) use self::subscription::{ScheduledSubscription, SubscriptionState};
 pub(crate) use self::table::SchedulerTable;

@@ -9,8 +9,12 @@ use tracing::warn;
 
 use super::subscription::ScheduledSubscription;
 use crate::broker::{Broker, LogRead};
-use crate::delivery::scheduler::Place;
+use crate::delivery::scheduler::{Entry, EntryId, Place};
 use crate::error::BrokerError;
+
+/// Limits of the messages that are copied at a time. A single message may exceed the bytes.
+const MAX_COPIES: usize = 256;
+const MAX_COPIED_BYTES: u64 = 1 << 20;
 
 pub(crate) enum EntryMessage {
     Found(Box<StoredMessage>),
@@ -23,7 +27,34 @@ pub(crate) enum EntryMessage {
 #[derive(Default)]
 pub(crate) struct ReadMessages(HashMap<Place, EntryMessage>);
 
+/// Returns as many of the entries as may be copied at a time.
+pub(crate) fn first_entries<'e>(
+    broker: &Broker,
+    entries: impl Iterator<Item = (EntryId, &'e Entry)>,
+) -> Vec<(EntryId, Entry)> {
+    let mut room = MAX_COPIED_BYTES.min(broker.log.store.segment_bytes() / 16);
+    let fits = |(_, entry): &(EntryId, &Entry)| {
+        let has_room = room > 0;
+        room = room.saturating_sub(entry.bytes.into());
+        has_room
+    };
+    entries.take(MAX_COPIES).take_while(fits).map(|(id, entry)| (id, entry.clone())).collect()
+}
+
 impl ReadMessages {
+    /// Reads the messages of the entries that are not dead.
+    pub(crate) async fn of_entries(
+        broker: &Arc<Broker>,
+        subscription: &ScheduledSubscription,
+        entries: &[(EntryId, Entry)],
+    ) -> Self {
+        let mut messages = Self::default();
+        let alive = entries.iter().filter(|(_, entry)| !entry.state.is_dead());
+        let missing = messages.read_in_memory(broker, subscription, alive.map(|(_, entry)| entry.place));
+        messages.read(broker, subscription, missing).await;
+        messages
+    }
+
     pub(crate) fn get(&self, place: Place) -> &EntryMessage {
         self.0.get(&place).unwrap_or(&EntryMessage::Unreadable)
     }

@@ -31,8 +31,19 @@ pub(crate) struct Arrival {
 impl Arrival {
     fn entry(&self, key: Option<KeyHash>) -> Entry {
         let Self { place, copied_from, tags_code, bytes, failed_attempts, .. } = *self;
-        let state = State::Queued;
-        Entry { place, copied_from, key, tags_code, bytes, failed_attempts, delivered_at: None, state, error: None }
+        Entry {
+            place,
+            copied_from,
+            key,
+            tags_code,
+            bytes,
+            failed_attempts,
+            delivered_at: None,
+            state: State::Queued,
+            error: None,
+            max_retries: None,
+            expiries: 0,
+        }
     }
 }
 

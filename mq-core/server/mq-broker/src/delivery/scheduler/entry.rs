@@ -95,9 +95,18 @@ pub(crate) struct Entry {
     pub(crate) state: State,
     /// The handler's error in the last attempt.
     pub(crate) error: Option<Arc<str>>,
+    /// The limit of the member that got it last, instead of the group's.
+    pub(crate) max_retries: Option<u32>,
+    /// How many attempts in a row have ended without a report.
+    pub(crate) expiries: u8,
 }
 
 impl Entry {
+    /// Returns true if the message may kill the process that handles it. One crash can have any cause.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.expiries >= 2
+    }
+
     pub(crate) fn origin(&self) -> Place {
         self.copied_from.unwrap_or(self.place)
     }
@@ -180,4 +189,16 @@ pub(crate) enum Change {
     RemoveFilter(Filter),
     /// The group no longer has a scheduler for the topic.
     Close,
+    HandOver(HandOver),
+}
+
+/// How far a scheduler has passed its messages on to members that pull.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum HandOver {
+    #[default]
+    None,
+    /// Nothing is delivered until all have moved.
+    Moving,
+    /// They are in `%RETRY%group`, and the topic waits for them.
+    Moved,
 }

@@ -17,7 +17,9 @@ use smallvec::SmallVec;
 
 pub(crate) use self::admission::{Admission, Arrival, MAX_OVERFLOW_QUEUES};
 use self::entry::Overflow;
-pub(crate) use self::entry::{Change, Entry, EntryId, Filter, KeyHash, OriginHash, Place, Source, Span, State};
+pub(crate) use self::entry::{
+    Change, Entry, EntryId, Filter, HandOver, KeyHash, OriginHash, Place, Source, Span, State,
+};
 pub(crate) use self::transitions::{Outcome, Wanted};
 
 #[derive(Debug, Default)]
@@ -26,6 +28,7 @@ pub(crate) struct Scheduler {
     positions: BTreeMap<Source, QueueOffset>,
     overflows: HashMap<KeyHash, Overflow>,
     filters: BTreeSet<Filter>,
+    hand_over: HandOver,
     index: Index,
 }
 
@@ -43,7 +46,10 @@ struct Index {
     dead: BTreeSet<(OriginHash, EntryId)>,
     /// The entries that are not dead, by their origins.
     origins: BTreeSet<(Place, EntryId)>,
+    /// The entries with a key that have failed.
+    stuck: BTreeSet<EntryId>,
     counts: BTreeMap<Source, EntryCounts>,
+    suspects_in_flight: usize,
     error_bytes: usize,
 }
 
@@ -52,6 +58,7 @@ struct Index {
 struct ReadyClass {
     tags_code: i64,
     has_key: bool,
+    is_suspect: bool,
 }
 
 /// The entries that have come from one queue, without the dead ones.
@@ -79,6 +86,7 @@ impl Scheduler {
             Change::AddFilter(filter) => _ = self.filters.insert(filter),
             Change::RemoveFilter(filter) => _ = self.filters.remove(&filter),
             Change::Close => *self = Self::default(),
+            Change::HandOver(stage) => self.hand_over = stage,
         }
     }
 
@@ -114,7 +122,8 @@ impl Scheduler {
     /// Does nothing unless the entry is queued.
     fn set_ready(&mut self, id: EntryId, is_ready: bool) {
         let Some(entry) = self.entries.get(&id).filter(|entry| entry.state == State::Queued) else { return };
-        let class = ReadyClass { tags_code: entry.tags_code, has_key: entry.key.is_some() };
+        let class =
+            ReadyClass { tags_code: entry.tags_code, has_key: entry.key.is_some(), is_suspect: entry.is_suspect() };
         let ids = self.index.ready.entry(class).or_default();
         if is_ready {
             ids.insert(id);
@@ -131,7 +140,7 @@ impl Scheduler {
         let filters = self.filters.iter().cloned().map(Change::AddFilter);
         let positions = self.positions().map(|(source, next)| Change::Position(source, next));
         let overflows = self.overflows.iter().map(|(key, overflow)| Change::Overflow(*key, *overflow));
-        filters.chain(positions).chain(overflows).collect()
+        filters.chain(positions).chain(overflows).chain([Change::HandOver(self.hand_over)]).collect()
     }
 
     /// Returns the entries behind `after` in the order of their ids. `None`: all.
@@ -197,6 +206,15 @@ impl Scheduler {
         self.index.exhausted.iter().map(|id| (*id, &self.entries[id]))
     }
 
+    /// Returns the entries whose failures hold their keys.
+    pub(crate) fn stuck(&self) -> impl ExactSizeIterator<Item = &Entry> {
+        self.index.stuck.iter().map(|id| &self.entries[id])
+    }
+
+    pub(crate) fn hand_over(&self) -> HandOver {
+        self.hand_over
+    }
+
     pub(crate) fn dead_entries(&self) -> usize {
         self.index.dead.len()
     }
@@ -213,6 +231,10 @@ impl Scheduler {
 impl Index {
     fn add(&mut self, id: EntryId, entry: &Entry) {
         self.error_bytes += entry.error.as_deref().map_or(0, str::len);
+        self.suspects_in_flight += usize::from(entry.is_suspect() && entry.state.is_in_flight());
+        if entry.key.is_some() && entry.failed_attempts > 0 {
+            self.stuck.insert(id);
+        }
         if let State::Dead { origin, .. } = entry.state {
             self.dead.insert((origin, id));
             return;
@@ -229,6 +251,8 @@ impl Index {
 
     fn subtract(&mut self, id: EntryId, entry: &Entry) {
         self.error_bytes -= entry.error.as_deref().map_or(0, str::len);
+        self.suspects_in_flight -= usize::from(entry.is_suspect() && entry.state.is_in_flight());
+        self.stuck.remove(&id);
         if let State::Dead { origin, .. } = entry.state {
             self.dead.remove(&(origin, id));
             return;

@@ -20,6 +20,7 @@ struct Group {
     journal: Vec<Change>,
     queues: BTreeMap<Source, Vec<String>>,
     now: UnixMillis,
+    member_limit: Option<u32>,
     output: Vec<String>,
 }
 
@@ -70,7 +71,9 @@ impl Group {
             self.read(source);
         }
         let ids = self.scheduler.choose(wanted);
-        self.write(ids.iter().map(|id| Change::Put(*id, self.scheduler.deliver(*id, self.now, INVISIBLE))).collect());
+        let delivered =
+            |id| Entry { max_retries: self.member_limit, ..self.scheduler.deliver(id, self.now, INVISIBLE) };
+        self.write(ids.iter().map(|id| Change::Put(*id, delivered(*id))).collect());
         ids
     }
 
@@ -94,6 +97,7 @@ impl Group {
     fn step(&mut self, step: &str) {
         match step.split_once(':') {
             Some(("tick", seconds)) => self.tick(seconds.parse().unwrap()),
+            Some(("limit", retries)) => self.member_limit = Some(retries.parse().unwrap()),
             Some(("resend", name)) => self.arrive(RETRIES, name),
             Some(("ok" | "dismiss", name)) => self.write(vec![Change::Remove(self.id(name))]),
             Some(("skip", name)) => self.write(self.scheduler.skip(self.id(name))),

@@ -22,17 +22,11 @@ const MAX_ENDED_WAITS: usize = 4096;
 #[derive(Clone, Copy)]
 pub(crate) struct Wanted<'w> {
     pub(crate) messages: usize,
-    /// False if it would run the messages of one key at the same time.
+    /// False if it would run the messages of one key at the same time, or may let a message expire on purpose.
     pub(crate) takes_runs: bool,
     /// False while another broker may have earlier messages of the keys.
     pub(crate) takes_keys: bool,
     pub(crate) takes_tag: &'w dyn Fn(i64) -> bool,
-}
-
-impl Wanted<'_> {
-    fn takes(self, class: ReadyClass) -> bool {
-        (self.takes_keys || !class.has_key) && (self.takes_tag)(class.tags_code)
-    }
 }
 
 /// What a member reports of a message that it has not finished.
@@ -56,14 +50,25 @@ pub(crate) enum Outcome {
 
 impl Scheduler {
     pub(crate) fn has_ready(&self, wanted: Wanted<'_>) -> bool {
-        self.index.ready.keys().any(|class| wanted.takes(*class))
+        self.index.ready.keys().any(|class| self.offers(*class, wanted))
+    }
+
+    /// Only one suspect is in flight at a time, so that a message that kills its process takes no others along.
+    fn offers(&self, class: ReadyClass, wanted: Wanted<'_>) -> bool {
+        (wanted.takes_keys || !class.has_key)
+            && !(wanted.takes_runs && class.is_suspect && self.index.suspects_in_flight > 0)
+            && (wanted.takes_tag)(class.tags_code)
     }
 
     /// Returns the entries for a member, oldest first. Those of one key follow each other.
     pub(crate) fn choose(&self, wanted: Wanted<'_>) -> Vec<EntryId> {
-        let classes = self.index.ready.iter().filter(|(class, _)| wanted.takes(**class)).take(wanted.messages);
+        let classes = self.index.ready.iter().filter(|(class, _)| self.offers(**class, wanted)).take(wanted.messages);
         let mut firsts: Vec<EntryId> = classes.flat_map(|(_, ids)| ids.iter().take(wanted.messages).copied()).collect();
         firsts.sort_unstable();
+        let mut has_suspect = false;
+        firsts.retain(|id| {
+            !(wanted.takes_runs && self.entries[id].is_suspect() && std::mem::replace(&mut has_suspect, true))
+        });
         let mut bytes = 0;
         let fits = |id: &EntryId| {
             let has_room = bytes < MAX_POP_BYTES;
@@ -106,6 +111,7 @@ impl Scheduler {
         max_retries: u32,
     ) -> Vec<Change> {
         let mut entry = self.entries[&id].clone();
+        let has_retry = entry.failed_attempts < entry.max_retries.unwrap_or(max_retries);
         let after = |time: Duration| if time.is_zero() { State::Queued } else { State::Retrying(Span::new(now, time)) };
         match outcome {
             Outcome::Hidden { time, is_suspended } if time.is_zero() => {
@@ -116,9 +122,10 @@ impl Scheduler {
                 return vec![Change::Put(id, Entry { state, ..entry })];
             }
             Outcome::Postponed { retry_after } => entry.state = after(retry_after),
-            Outcome::Failed { retry_after } if entry.failed_attempts < max_retries => entry.state = after(retry_after),
+            Outcome::Failed { retry_after } if has_retry => entry.state = after(retry_after),
             Outcome::Failed { .. } | Outcome::Permanent => entry.state = State::Exhausted,
         }
+        entry.expiries = 0;
         if !matches!(outcome, Outcome::Postponed { .. }) {
             entry.failed_attempts = entry.failed_attempts.saturating_add(1);
             entry.error = None;
@@ -129,14 +136,16 @@ impl Scheduler {
         self.leave_flight(id, entry)
     }
 
-    /// Only the first entry of a key uses an attempt, because the member may not have begun the others.
+    /// Only the first entry of a key uses an attempt, because the member may not have begun the others. A member's lower
+    /// limit does not apply, because its handler has not failed.
     fn expire(&self, id: EntryId, is_suspended: bool, max_retries: u32) -> Vec<Change> {
         let mut entry = self.entries[&id].with_state(State::Queued);
         let is_first = entry.key.is_none_or(|key| self.of_key(key).first() == Some(&id));
         if is_first && !is_suspended {
-            if entry.failed_attempts >= max_retries {
+            if entry.failed_attempts >= entry.max_retries.unwrap_or(0).max(max_retries) {
                 entry.state = State::Exhausted;
             }
+            entry.expiries = entry.expiries.saturating_add(1);
             entry.failed_attempts = entry.failed_attempts.saturating_add(1);
             entry.error = None;
         }

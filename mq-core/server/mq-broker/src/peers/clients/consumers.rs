@@ -36,6 +36,8 @@ struct GroupMember {
     /// The fingerprint of the last heartbeat with subscriptions.
     fingerprint: i32,
     subscriptions: HashMap<String, Arc<MessageSelector>>,
+    /// True if it receives from all queues, so that it needs no share of them.
+    receives: bool,
 }
 
 impl GroupMember {
@@ -93,7 +95,8 @@ impl Consumers {
         group.consume_type = consumer.consume_type;
         group.model = consumer.message_model;
         group.from_where = consumer.consume_from_where;
-        if consumer.consume_type == ConsumeType::ConsumePop || client.connection.protocol() == ClientProtocol::Grpc {
+        let receives = consumer.checkback_receives || client.connection.protocol() == ClientProtocol::Grpc;
+        if receives || consumer.consume_type == ConsumeType::ConsumePop {
             group.pop_members.insert(client.connection.id());
         }
         // Java's client raises the version when it has released a queue, which another member can then lock.
@@ -101,8 +104,8 @@ impl Consumers {
         let known = group.members.remove(&client.connection.id());
         let mut changed = known.is_none() || has_new_version;
         let mut member = match known {
-            Some(known) => GroupMember { client, ..known },
-            None => GroupMember { client, fingerprint: 0, subscriptions: HashMap::new() },
+            Some(known) => GroupMember { client, receives, ..known },
+            None => GroupMember { client, fingerprint: 0, subscriptions: HashMap::new(), receives },
         };
         if !heartbeat.without_sub {
             member.fingerprint = heartbeat.heartbeat_fingerprint;
@@ -258,6 +261,12 @@ impl ConsumerGroup {
     pub(crate) fn client_ids(&self) -> Vec<String> {
         let mut seen = HashSet::new();
         self.members.values().map(|member| &member.client.id).filter(|id| seen.insert(*id)).cloned().collect()
+    }
+
+    /// Like [`Self::client_ids`], but leaves out those that receive if others pull. Nobody would read their shares.
+    pub(crate) fn allocating_client_ids(&self) -> Vec<String> {
+        let others: HashSet<_> = self.members.values().filter(|it| !it.receives).map(|it| &it.client.id).collect();
+        self.client_ids().into_iter().filter(|id| others.is_empty() || others.contains(id)).collect()
     }
 
     /// Returns true if some members are known to pop, and others are not.

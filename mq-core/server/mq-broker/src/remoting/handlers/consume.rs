@@ -104,6 +104,7 @@ pub(crate) fn pop(service: &Service, from: &Connection, request: &Command) -> Ha
         from_first: header.init_mode == PopMessage::INIT_AT_FIRST,
         is_orderly: header.order.unwrap_or(false),
         orders_by_key: false,
+        max_retries: None,
     };
     let mode =
         PopMode::Direct { queue_id: PopMessage::queue(header.queue_id), waiter: RequestHead::new(request).waiter() };

@@ -2,7 +2,7 @@
 
 use mq_protocol::body::{CheckClientRequestBody, ConsumerIds, LockedQueues, from_json};
 use mq_protocol::command::{Command, Language};
-use mq_protocol::header::{GetConsumerList, OffsetResponse};
+use mq_protocol::header::{GetConsumerList, OffsetResponse, OldestUnfinished, QueryConsumerOffset};
 
 use crate::peers::connection::Connection;
 use crate::remoting::reply::{HandlerResult, empty, fields, json};
@@ -48,7 +48,12 @@ pub(crate) fn unlock(service: &Service, from: &Connection, request: &Command) ->
 }
 
 pub(crate) fn fetch_offset(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
-    service.fetch_offset(from, request.header()?).and_then(|offset| fields(OffsetResponse { offset }))
+    let header: QueryConsumerOffset = request.header()?;
+    let inspector = service.clone();
+    service.fetch_offset(from, header.clone()).and_then(move |offset| {
+        let unfinished = OldestUnfinished { offset: inspector.oldest_unfinished(&header) };
+        Ok(fields(OffsetResponse { offset })?.with_header(&unfinished))
+    })
 }
 
 pub(crate) fn commit_offset(service: &Service, from: &Connection, request: &Command) -> HandlerResult {

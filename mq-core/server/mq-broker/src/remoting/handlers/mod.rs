@@ -4,6 +4,7 @@ pub(super) mod admin;
 pub(super) mod cluster;
 pub(super) mod consume;
 pub(super) mod dead_letters;
+pub(super) mod deliveries;
 pub(super) mod describe;
 pub(super) mod drain;
 pub(super) mod groups;

@@ -55,6 +55,10 @@ const POP: &str = "consumerGroup=packers&topic=orders&queueId=0&maxMsgNums=1&inv
 const RECEIPT: &str =
     "consumerGroup=packers&topic=orders&queueId=0&offset=0&invisibleTime=1&extraInfo=0 1 1 0 0 broker-a 0 0";
 const RECEIPTS: &str = r#"{"acks":[{"c":"packers","t":"orders","r":"0","pt":1,"it":1,"b":"AQ=="}]}"#;
+const RECEIVE: &str = "consumerGroup=packers&topic=orders&expType=TAG&exp=*&maxMsgNums=1&invisibleTime=60000\
+                       &pollTime=0&fromFirst=true&order=false";
+const SETTLEMENTS: &str =
+    r#"{"group":"packers","topic":"orders","steps":[{"outcome":"done","receipts":["0 1 1 998 0 b 0 0"]}]}"#;
 const CONSUMER: &str = r#"{"clientID":"caller",
     "consumerDataSet":[{"groupName":"packers","subscriptionDataSet":[{"topic":"orders","subString":"*"}]}]}"#;
 const LOCK: &str =
@@ -88,6 +92,9 @@ pub(super) const BROKER: &[Sample] = &[
     (ACK_MESSAGE, CONSUME, RECEIPT, ""),
     (BATCH_ACK_MESSAGE, CONSUME, "", RECEIPTS),
     (CHANGE_MESSAGE_INVISIBLETIME, CONSUME, RECEIPT, ""),
+    (RECEIVE_MESSAGES, CONSUME, RECEIVE, ""),
+    (AWAIT_MESSAGE, CONSUME, RECEIVE, ""),
+    (SETTLE_MESSAGES, CONSUME, "", SETTLEMENTS),
     (CONSUMER_SEND_MSG_BACK, CONSUME, "group=packers&offset=$message&delayLevel=-1", ""),
     (CONSUME_MESSAGE_DIRECTLY, CONSUME, "consumerGroup=packers&clientId=member&msgId=$id", ""),
     (QUERY_ASSIGNMENT, CONSUME, "", r#"{"clientId":"member","consumerGroup":"packers","topic":"orders"}"#),
@@ -158,6 +165,7 @@ pub(super) const BROKER: &[Sample] = &[
     (QUERY_RELAY, GET_GROUP, "", r#"{"group":"packers","clientId":"member","query":"oldestRows"}"#),
     (FORGET_OUTBOX, UPDATE_CLUSTER, "", r#"{"group":"spare","database":"1"}"#),
     (IS_POPPED, GET_GROUP, "", r#"{"group":"packers","topic":"orders"}"#),
+    (LIST_STUCK_KEYS, GET_GROUP, "consumerGroup=packers", ""),
     (GET_PARENT_TOPIC_INFO, GET_TOPIC, "topic=orders", ""),
     (GET_LITE_TOPIC_INFO, GET_TOPIC, "parentTopic=orders&liteTopic=one", ""),
     (GET_LITE_CLIENT_INFO, GET_GROUP, "group=packers&parentTopic=orders&clientId=member", ""),

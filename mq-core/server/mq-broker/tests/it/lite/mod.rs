@@ -110,6 +110,7 @@ impl LiteClient {
             from_first: false,
             is_orderly: false,
             orders_by_key: false,
+            max_retries: None,
         };
         self.service.receive(&self.connection, &request).await
     }

@@ -45,6 +45,7 @@ impl Member {
             from_first: true,
             is_orderly: false,
             orders_by_key: true,
+            max_retries: None,
         };
         Self { connection: service.connect(([192, 0, 2, 1], 4711).into()), service, request }
     }

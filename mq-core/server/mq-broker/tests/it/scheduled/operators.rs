@@ -131,3 +131,33 @@ async fn deleted_topic_holds_no_key_of_its_successor_also_after_a_restart() {
     member.send("a100").await;
     member.expect(&["a100"]).await;
 }
+
+#[tokio::test]
+async fn keys_that_wait_for_a_retry_or_a_dead_letter_are_listed_with_their_errors() {
+    let (_env, _broker, member, _client) = start().await;
+    member.send("a0 b0 c0 x0").await;
+    let firsts = member.expect(&["a0", "b0", "c0", "x0"]).await;
+    member.give_up(&firsts[0]).await;
+    member.fail(&firsts[1]).await;
+    member.fail(&firsts[3]).await;
+
+    let stuck = member.service.stuck_keys(&member.connection, "g".into()).await.unwrap();
+    let rows: Vec<_> = stuck.iter().map(|key| (&*key.key, key.offset.0, key.attempts, &*key.error)).collect();
+    assert_eq!(rows, [("a", 0, 1, "a dead letter: the order is invalid"), ("b", 1, 1, "the partner is down")]);
+}
+
+#[tokio::test]
+async fn damaged_message_holds_only_its_key_until_it_is_skipped() {
+    let (env, _broker, member, mut client) = start().await;
+    member.send("a-damaged").await;
+    member.fail(&member.expect(&["a-damaged"]).await[0]).await;
+    member.send("a1 b0").await;
+    env.clock.advance(FIRST_RETRY);
+    eventually("the retry is due", async || equal(member.state(0).await.wait, Some(DeliveryWait::Consumer))).await;
+    env.damage_log(b"a-damaged");
+    member.ack(&member.expect(&["b0"]).await).await;
+    assert_eq!(bodies(&member.receive().await), NOTHING);
+
+    skip(&mut client, 0).await;
+    member.expect(&["a1"]).await;
+}

@@ -8,7 +8,7 @@ use clap::{Subcommand, ValueEnum};
 use mq_admin::Admin;
 use mq_client::UnixMillis;
 use mq_protocol::body::{Connection, RequestMode, RequestModeSetting, SubscriptionGroupConfig};
-use mq_protocol::delivery::CONSUME_ORDER;
+use mq_protocol::delivery::{CONSUME_ORDER, ConsumeOrder};
 use mq_protocol::lite::BIND_TOPIC;
 use mq_protocol::retention::KEEP_UNFINISHED;
 use mq_protocol::topic::is_system_group;
@@ -41,9 +41,10 @@ pub(super) enum GroupSubcommand {
         /// each of at most 12h [default: growing from 10s to 2h].
         #[arg(long, value_name = "DURATIONS")]
         retry_intervals: Option<RetryIntervals>,
-        /// Whether a message waits for the earlier ones of its order key [default: key, once a consumer asks for it].
-        #[arg(long)]
-        order: Option<ConsumeOrder>,
+        /// Whether a message waits for the earlier ones of its order key, also in Apache's gRPC clients [default: key,
+        /// once a consumer asks for it].
+        #[arg(long, value_parser = ConsumeOrder::NAMES.map(|(name, _)| name))]
+        order: Option<String>,
         /// Deliver each queue in order to consumers that pop, as gRPC consumers do. `--orderly=false` ends that.
         /// Retries that are already waiting may arrive after later messages.
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
@@ -123,7 +124,7 @@ pub(super) enum GroupSubcommand {
         #[arg(long)]
         client: Option<String>,
     },
-    /// Lists the messages on which the group's ordered Rust or gRPC consumers fail.
+    /// Lists the order keys that wait because the group fails on their next message.
     Stuck { group: String },
     /// Shows the group's settings on each broker, and the messages that it holds beyond the retention.
     Show { group: String },
@@ -138,23 +139,6 @@ pub(super) enum GroupSubcommand {
         #[arg(long, default_value_t = 0)]
         share: i32,
     },
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(super) enum ConsumeOrder {
-    /// Deliver the messages of each order key in order, also to Apache's gRPC clients.
-    Key,
-    /// Ignore order keys.
-    None,
-}
-
-impl ConsumeOrder {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Key => "key",
-            Self::None => "none",
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -219,7 +203,7 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
                     .iter()
                     .map(|from| ("+consume.from".into(), from.to_consume_from(timestamp::now())))
                     .chain(keep_unfinished.map(|keeps| (format!("+{KEEP_UNFINISHED}"), keeps.to_string())))
-                    .chain(order.map(|order| (format!("+{CONSUME_ORDER}"), order.as_str().to_owned())))
+                    .chain(order.clone().map(|order| (format!("+{CONSUME_ORDER}"), order)))
                     .chain(attributes.iter().map(attribute_change))
                     .collect(),
                 ..known

@@ -13,8 +13,6 @@ use crate::options::time::parse_duration;
 const MAX_INTERVALS: usize = 64;
 /// A handler cannot ask for a longer delay either.
 const MAX_INTERVAL: Duration = Duration::from_secs(12 * 3600);
-/// The entries at the start of a stored list that belong to no retry.
-const UNUSED_ENTRIES: usize = 2;
 
 /// The delays before the first retry and the following ones.
 #[derive(Clone, Debug)]
@@ -23,9 +21,7 @@ pub(super) struct RetryIntervals(Vec<Duration>);
 impl RetryIntervals {
     /// Returns `None` if the group has the default policy or an exponential one.
     pub(super) fn from_policy(group_retry_policy: &Value) -> Option<Self> {
-        let RetryPolicy::Customized { next_ms } = RetryPolicy::from_json(group_retry_policy)? else { return None };
-        let first = UNUSED_ENTRIES.min(next_ms.len().saturating_sub(1));
-        Some(Self(next_ms.into_iter().skip(first).map(Duration::from_millis).collect()))
+        RetryPolicy::from_json(group_retry_policy)?.intervals().map(Self)
     }
 
     pub(super) fn to_policy(&self) -> Value {

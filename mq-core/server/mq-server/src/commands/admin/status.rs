@@ -57,14 +57,14 @@ pub(super) async fn stuck_keys(admin: &Admin, group: &str) -> Result<OutputTable
     let columns = ["key", "topic", "broker", "queue", "offset", "attempts", "since", "client", "error"];
     let mut table = OutputTable::new(&columns).times(&["since"]).prose(&["error"]).optional(&["client"]);
     let mut members = admin.members(group).await?;
+    let mut reports = vec![(Value::Null, admin.stuck_keys(group).await?)];
     if members.is_empty() {
-        return Ok(table.remark(groups::offline_remark(admin, group).await?));
+        table = table.remark(groups::offline_remark(admin, group).await?);
     }
     // gRPC consumers report nothing, but their brokers see which messages they return.
     let connections = admin.consumers(group).await?.into_iter().flat_map(|(_, consumers)| consumers.connection_set);
     let grpc_clients: Vec<_> = connections.filter(|it| it.grpc_version.is_some()).map(|it| it.client_id).collect();
     members.retain(|client, _| !grpc_clients.contains(client));
-    let mut reports = Vec::new();
     if !grpc_clients.is_empty() {
         reports.push((Value::Null, admin.stuck_pops(group).await?));
     }
@@ -78,8 +78,8 @@ pub(super) async fn stuck_keys(admin: &Admin, group: &str) -> Result<OutputTable
     for (client, keys) in reports {
         if !keys.is_empty() {
             table = table.remark(format!(
-                "fix the handler or its data, or use `mq admin offset skip-one`; each consumer reports at most \
-                 {MAX_STUCK_KEYS} keys"
+                "fix the handler or its data, or use `mq admin offset skip-one`; resend or dismiss a dead letter; each \
+                 broker or consumer reports at most {MAX_STUCK_KEYS} keys of a topic"
             ));
         }
         for stuck in keys {

@@ -15,7 +15,7 @@ use mq_store::ReadError;
 use crate::broker::dead_letters::consumed_topic;
 use crate::broker::scheduling::ScheduledSubscription;
 use crate::broker::{Broker, LogRead, Target};
-use crate::delivery::scheduler::Place;
+use crate::delivery::scheduler::{Entry, Place};
 use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 use crate::service::append::append_delivery;
@@ -72,22 +72,21 @@ fn check_next(broker: &Broker, request: &SkipRequest) -> Result<(), BrokerError>
 
 /// The original of a message that has waited behind its key may have expired.
 fn read_message(broker: &Broker, request: &SkipRequest) -> Result<LogRead<Option<StoredMessage>>, ReadError> {
-    if let Some((subscription, origin)) = scheduled_entry(broker, request) {
-        let state = subscription.lock();
-        let entry = state.scheduler.find(origin).and_then(|id| state.scheduler.get(id));
-        let Place { source, offset } = entry.map_or(origin, |entry| entry.place);
-        drop(state);
-        return broker.log.message_in_queue(subscription.topic_of(source.kind), source.queue, offset);
+    match scheduled_entry(broker, request) {
+        Some((subscription, Entry { place: Place { source, offset }, .. })) => {
+            broker.log.message_in_queue(subscription.topic_of(source.kind), source.queue, offset)
+        }
+        None => broker.log.message_in_queue(&request.topic, request.queue, request.offset),
     }
-    broker.log.message_in_queue(&request.topic, request.queue, request.offset)
 }
 
 /// A scheduler has read past such a message, so skipping it moves no offset.
-fn scheduled_entry(broker: &Broker, request: &SkipRequest) -> Option<(Arc<ScheduledSubscription>, Place)> {
+fn scheduled_entry(broker: &Broker, request: &SkipRequest) -> Option<(Arc<ScheduledSubscription>, Entry)> {
     let (subscription, source) = broker.scheduler_of(&request.group, &request.topic, request.queue)?;
-    let place = Place { source, offset: request.offset };
-    subscription.lock().scheduler.find(place)?;
-    Some((subscription, place))
+    let state = subscription.lock();
+    let entry = state.scheduler.get(state.scheduler.find(Place { source, offset: request.offset })?)?.clone();
+    drop(state);
+    Some((subscription, entry))
 }
 
 /// `stored` is `None` if the message is gone or damaged, so that nothing is left to keep.
@@ -109,9 +108,9 @@ fn skip(broker: &Arc<Broker>, by: &str, request: &SkipRequest, stored: Option<St
         // The offsets have a file of their own, which must not pass a dead letter that a crash can lose.
         broker.log.store.flush().map_err(|_| BrokerError::store_failed())?;
     }
-    if let Some((subscription, place)) = scheduled {
+    if let Some((subscription, entry)) = scheduled {
         let mut state = subscription.lock();
-        let changes = state.scheduler.find(place).map(|id| state.scheduler.skip(id)).unwrap_or_default();
+        let changes = state.scheduler.find(entry.origin()).map(|id| state.scheduler.skip(id)).unwrap_or_default();
         let end = subscription.write(broker, &mut state, changes)?.unwrap_or(end);
         subscription.wake(broker, &state);
         drop(state);
