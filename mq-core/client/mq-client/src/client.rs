@@ -167,6 +167,8 @@ pub(crate) trait RegisteredConsumer: Send + Sync {
     fn heartbeat(&self) -> ConsumerData;
     /// Called when a member joined or left the group.
     fn members_changed(&self);
+    /// Called when a broker has first reported its capabilities, or other ones.
+    fn capabilities_changed(&self) {}
     /// Called when a replica group has a new master, which may lack the newest offsets and locks.
     fn master_changed(self: Arc<Self>) {}
     /// Moves the consumer to other offsets, because an operator reset them (code 220).
@@ -390,7 +392,12 @@ impl ClientInner {
 
     /// Says whether the broker responded to a heartbeat without this capability, as Apache's brokers do.
     pub(crate) fn is_known_to_lack(&self, address: &str, capability: &str) -> bool {
-        self.capabilities.lock().get(address).is_some_and(|list| list.split(',').all(|name| name.trim() != capability))
+        self.has_capability(address, capability) == Some(false)
+    }
+
+    /// `None`: the broker has not responded to a heartbeat yet.
+    pub(crate) fn has_capability(&self, address: &str, capability: &str) -> Option<bool> {
+        self.capabilities.lock().get(address).map(|list| list.split(',').any(|name| name.trim() == capability))
     }
 
     /// Registers a consumer group. It fails only if the client is denied, and then leaves the group out of later heartbeats.
@@ -516,8 +523,13 @@ impl ClientInner {
         match connection.call(command, self.options.request_timeout).await {
             Ok(response) => {
                 let capabilities = response.header::<HeartbeatResponse>().ok().and_then(|header| header.capabilities);
-                self.capabilities.lock().insert(connection.address().clone(), capabilities.unwrap_or_default());
+                let capabilities = capabilities.unwrap_or_default();
+                let known = self.capabilities.lock().insert(connection.address().clone(), capabilities.clone());
                 self.denied_heartbeats.lock().remove(connection.address());
+                if known != Some(capabilities) {
+                    let consumers: Vec<_> = self.consumers.lock().values().filter_map(Weak::upgrade).collect();
+                    consumers.iter().for_each(|consumer| consumer.capabilities_changed());
+                }
             }
             Err(error) if error.is_denied() => self.on_heartbeat_denied(connection.address(), &error),
             Err(CallError::Rejected(error)) => tracing::warn!(%error, "a broker rejected the heartbeat"),

@@ -36,8 +36,8 @@ impl Client {
         Ok(ends)
     }
 
-    /// Returns how many messages before these offsets a group has not committed yet. The queues of a broker that has since
-    /// been removed from the cluster count as empty.
+    /// Returns how many messages lie between a group's oldest unfinished ones and these offsets. The queues of a broker that
+    /// has since been removed from the cluster count as empty.
     ///
     /// # Errors
     ///
@@ -45,7 +45,7 @@ impl Client {
     pub async fn lag_before(&self, group: &str, ends: &[(MessageQueue, QueueOffset)]) -> Result<u64, ClientError> {
         let mut lag = 0;
         for (queue, end) in ends {
-            let done = match Box::pin(self.committed(group, queue)).await {
+            let done = match Box::pin(self.0.finished(&group.into(), queue)).await {
                 Err(ClientError::Route(RouteError::NoBroker { .. })) if self.is_on_removed_broker(queue).await => {
                     continue;
                 }
@@ -68,7 +68,7 @@ impl Client {
         is_removed()
     }
 
-    /// Returns how many messages of a topic a group has not committed yet. Zero if the topic does not exist.
+    /// Returns [the lag](Self::lag_before) of a group in a whole topic. Zero if the topic does not exist.
     ///
     /// # Errors
     ///

@@ -41,7 +41,7 @@ pub use clock::now;
 pub use consumer::{
     AllocationStrategy, ConsumeAction, ConsumeFrom, Filter, FlowControlLimits, MachineRoomResolver, MessageHandler,
     PullConsumer, PullConsumerBuilder, PullResult, PullStatus, PushConsumer, PushConsumerBuilder, PushOptions,
-    QueueOwnership,
+    QueueOwnership, ScheduledOptions,
 };
 pub use error::{CallError, ClientError, Rejection, RequestError, RouteError, SendError, SendFailure};
 pub use message::{Message, ReceivedMessage};

@@ -303,6 +303,12 @@ impl ReceivedMessage {
         }
     }
 
+    /// Returns about how many bytes of memory it takes.
+    pub(crate) fn memory(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 512;
+        self.body.len() + OVERHEAD_BYTES
+    }
+
     /// Copies the fields that share the buffer of a pull's response, so that this message does not keep all of it in
     /// memory.
     pub(crate) fn detach(&mut self) {

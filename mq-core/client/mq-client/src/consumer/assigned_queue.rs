@@ -17,8 +17,6 @@ use crate::message::ReceivedMessage;
 
 /// How long the client relies on a lock after the broker granted it. The broker keeps it for 60 s.
 const LOCK_TTL: Duration = Duration::from_secs(30);
-/// Memory that a message takes in addition to its body.
-const MESSAGE_OVERHEAD_BYTES: usize = 512;
 
 pub(super) struct AssignedQueue {
     pub(super) queue: Arc<MessageQueue>,
@@ -54,7 +52,7 @@ impl AssignedQueue {
     }
 
     pub(super) fn pulled(&self, messages: &[ReceivedMessage], next: QueueOffset) {
-        let sizes = messages.iter().map(|message| (message.queue_offset, message.body.len() + MESSAGE_OVERHEAD_BYTES));
+        let sizes = messages.iter().map(|message| (message.queue_offset, message.memory()));
         self.in_flight.lock().pulled(sizes, next);
     }
 

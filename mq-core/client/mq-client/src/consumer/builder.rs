@@ -25,6 +25,7 @@ use super::in_flight::FlowControlLimits;
 use super::inbox::InboxLookupFn;
 use super::local_offsets::LocalOffsets;
 use super::push_consumer::{ConsumeMode, PushConsumerInner};
+use super::scheduled::{ScheduledOptions, Sources};
 use super::stats::ConsumerStats;
 use crate::client::{Client, ClientOptions, RegisteredConsumer, SharedClientOrOptions};
 use crate::clock;
@@ -33,6 +34,9 @@ use crate::message::ReceivedMessage;
 use crate::producer::Producer;
 use crate::security::SecurityOptions;
 use crate::trace::Tracer;
+
+/// A shorter time would end before a renewal arrives.
+const MIN_INVISIBLE_TIME: Duration = Duration::from_secs(1);
 
 /// The concurrency, limits and intervals of a [`PushConsumer`].
 #[derive(Clone, Debug)]
@@ -60,6 +64,9 @@ pub struct PushOptions {
     /// other. The messages of a queue that have none count as one key. The committed offset stays at the oldest
     /// unhandled message, so the queue's next reader gets all later messages again.
     pub order_by_key: bool,
+    /// Lets Checkback's brokers schedule the deliveries: they keep the order of each key, and retry by the group's policy. A
+    /// new group begins at the oldest message unless `consume_from` is `Last`. From other brokers the consumer still pulls.
+    pub scheduled: Option<ScheduledOptions>,
     /// For orderly consumers: the pause before a failed batch is handled again.
     pub orderly_pause: Duration,
     /// How often offsets are committed while messages are in flight. A queue without any is committed at once.
@@ -87,6 +94,7 @@ impl Default for PushOptions {
             max_reconsume_times: None,
             flow: FlowControlLimits::default(),
             order_by_key: false,
+            scheduled: None,
             orderly_pause: Duration::from_secs(1),
             commit_interval: Duration::from_secs(5),
             rebalance_interval: Duration::from_secs(20),
@@ -258,6 +266,11 @@ impl PushConsumerBuilder {
             if self.subscriptions.is_empty() {
                 return Err(ClientError::Invalid(format!("group {} subscribes to nothing", self.group)));
             }
+            if self.options.scheduled.is_some_and(|options| options.invisible_time < MIN_INVISIBLE_TIME) {
+                return Err(ClientError::Invalid(format!(
+                    "the invisible time must be at least {MIN_INVISIBLE_TIME:?}"
+                )));
+            }
             if let Some(traces) = &self.options.trace {
                 topic::check_topic(traces).map_err(invalid)?;
             }
@@ -291,6 +304,7 @@ impl PushConsumerBuilder {
                 broadcast: broadcast.map(Arc::new),
                 producer,
                 assigned: Mutex::default(),
+                sources: Sources::new(&self.options),
                 leaving: Mutex::default(),
                 locks: Mutex::default(),
                 rebalance_requested: Notify::new(),
@@ -382,6 +396,12 @@ impl PushConsumer {
     #[must_use]
     pub fn stuck_keys(&self) -> Vec<StuckKey> {
         self.0.stuck_keys()
+    }
+
+    /// Counts [its stuck keys](Self::stuck_keys), and those of its whole group at brokers that schedule its deliveries.
+    #[must_use]
+    pub fn count_stuck_keys(&self) -> usize {
+        self.0.stuck_keys().len() + self.0.sources.stuck_keys()
     }
 
     /// Stops pulling, waits for handlers (up to `drain_timeout`), commits and leaves the group. It waits less than two

@@ -10,8 +10,8 @@ use mq_protocol::body::{
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{
-    ConsumerSendMsgBack, GetConsumerList, GetMaxOffset, GetMinOffset, OffsetResponse, PullMessage, PullMessageResponse,
-    QueryConsumerOffset, SearchOffset, UpdateConsumerOffset,
+    ConsumerSendMsgBack, GetConsumerList, GetMaxOffset, GetMinOffset, OffsetResponse, OldestUnfinished, PullMessage,
+    PullMessageResponse, QueryConsumerOffset, SearchOffset, UpdateConsumerOffset,
 };
 use mq_protocol::ids::{QueueId, QueueOffset, UnixMillis};
 use mq_protocol::properties::{MAX_ERROR_BYTES, Properties};
@@ -157,7 +157,17 @@ impl ClientInner {
         group: &ByteString,
         queue: &MessageQueue,
     ) -> Result<Option<QueueOffset>, ClientError> {
-        self.consumer_offset(group, queue, Some(false)).await
+        Ok(self.consumer_offset(group, queue, Some(false)).await?.map(|(committed, _)| committed))
+    }
+
+    /// Returns the offset before which the group has finished every message of this queue, if it has an offset.
+    pub(crate) async fn finished(
+        &self,
+        group: &ByteString,
+        queue: &MessageQueue,
+    ) -> Result<Option<QueueOffset>, ClientError> {
+        let offsets = self.consumer_offset(group, queue, Some(false)).await?;
+        Ok(offsets.map(|(committed, OldestUnfinished { offset })| offset.unwrap_or(committed).min(committed)))
     }
 
     /// Returns where the group continues in this queue. For a new group the broker may decide and save the offset now.
@@ -166,7 +176,7 @@ impl ClientInner {
         group: &ByteString,
         queue: &MessageQueue,
     ) -> Result<Option<QueueOffset>, ClientError> {
-        self.consumer_offset(group, queue, None).await
+        Ok(self.consumer_offset(group, queue, None).await?.map(|(start, _)| start))
     }
 
     async fn consumer_offset(
@@ -174,7 +184,7 @@ impl ClientInner {
         group: &ByteString,
         queue: &MessageQueue,
         set_zero_if_not_found: Option<bool>,
-    ) -> Result<Option<QueueOffset>, ClientError> {
+    ) -> Result<Option<(QueueOffset, OldestUnfinished)>, ClientError> {
         let header = QueryConsumerOffset {
             consumer_group: group.clone(),
             topic: queue.topic.as_str().into(),
@@ -182,8 +192,8 @@ impl ClientInner {
             set_zero_if_not_found,
             bname: Some(queue.broker_name.as_str().into()),
         };
-        match self.offset(queue, Command::request_with(request::QUERY_CONSUMER_OFFSET, &header)).await {
-            Ok(offset) => Ok(Some(offset)),
+        match self.offsets(queue, Command::request_with(request::QUERY_CONSUMER_OFFSET, &header)).await {
+            Ok(offsets) => Ok(Some(offsets)),
             Err(ClientError::Call(error)) if error.code() == Some(response::QUERY_NOT_FOUND) => Ok(None),
             Err(error) => Err(error),
         }
@@ -242,11 +252,19 @@ impl ClientInner {
     }
 
     async fn offset(&self, queue: &MessageQueue, command: Command) -> Result<QueueOffset, ClientError> {
+        Ok(self.offsets(queue, command).await?.0)
+    }
+
+    async fn offsets(
+        &self,
+        queue: &MessageQueue,
+        command: Command,
+    ) -> Result<(QueueOffset, OldestUnfinished), ClientError> {
         let address = self.address_of(queue, 0).await?;
         let code = command.code;
         let response = self.call_master(&address, command, FailoverRetryPolicy::Always).await?;
         let unreadable = |error| CallError::unreadable(&address, code, error);
-        Ok(response.header::<OffsetResponse>().map_err(unreadable)?.offset)
+        Ok((response.header::<OffsetResponse>().map_err(unreadable)?.offset, response.header().map_err(unreadable)?))
     }
 
     /// Returns the client ids of a group, sorted.

@@ -7,13 +7,12 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::assigned_queue::AssignedQueue;
 use super::handler::ConsumeAction;
-use super::push_consumer::PushConsumerInner;
+use super::push_consumer::{POSTPONE_DELAY, PushConsumerInner};
+use super::send_back::DEAD_LETTER_LEVEL;
 use crate::message::ReceivedMessage;
 
 /// Pause before this client retries failed messages that no broker accepted.
 const LOCAL_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Pause before a postponed batch is handled again. The batch keeps its permit, so the consumer soon stops pulling.
-const POSTPONE_DELAY: Duration = Duration::from_secs(1);
 
 impl PushConsumerInner {
     pub(super) async fn run_concurrent(self: Arc<Self>, assigned: Arc<AssignedQueue>) {
@@ -40,23 +39,36 @@ impl PushConsumerInner {
         self: Arc<Self>,
         assigned: Arc<AssignedQueue>,
         mut batch: Vec<ReceivedMessage>,
-        _permit: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) {
+        let mut permit = Some(permit);
         let mut is_retry = false;
         loop {
-            let Some(action) = self.handle(&assigned, &batch, is_retry).await else { return };
+            if permit.is_none() {
+                permit = self.permits.clone().acquire_owned().await.ok();
+            }
+            let Some(action) = self.handle(&batch, self.ownership(&assigned, is_retry)).await else { return };
             is_retry = true;
             if assigned.dropped.is_cancelled() {
                 return;
             }
+            let (done, error) = (action.done(batch.len()), action.error());
+            let mut pause = LOCAL_RETRY_DELAY;
             let to_retry = match action {
                 ConsumeAction::Ack => Vec::new(),
-                ConsumeAction::RetryLater => self.return_failed(&batch, 0, None).await,
-                ConsumeAction::Failed(error) => self.return_failed(&batch, 0, Some(&error)).await,
-                ConsumeAction::RetryAfterLevel(level) => self.return_failed(&batch, i32::from(level), None).await,
-                ConsumeAction::FailedAt { index, error } => {
-                    self.return_failed(&batch[index.min(batch.len() - 1)..], 0, Some(&error)).await
+                ConsumeAction::RetryLater | ConsumeAction::Failed(_) | ConsumeAction::FailedAt { .. } => {
+                    self.return_failed(&batch[done..], 0, error).await
                 }
+                ConsumeAction::RetryAfterLevel(level) => self.return_failed(&batch, i32::from(level), None).await,
+                ConsumeAction::DeadLetterAt { .. } => {
+                    let not_accepted = self.return_failed(&batch[done..=done], DEAD_LETTER_LEVEL, error).await;
+                    [&not_accepted, &batch[done + 1..]].concat()
+                }
+                ConsumeAction::DelayAt { delay, .. } => {
+                    (pause, permit) = (delay, None);
+                    batch[done..].to_vec()
+                }
+                // The batch keeps its permit, so the consumer soon stops pulling.
                 ConsumeAction::Postpone { .. } => {
                     if !self.pause(&assigned, POSTPONE_DELAY).await {
                         return;
@@ -66,37 +78,11 @@ impl PushConsumerInner {
             };
             batch.retain(|message| !to_retry.contains(message));
             self.settle(&assigned, &batch);
-            if to_retry.is_empty() || !self.pause(&assigned, LOCAL_RETRY_DELAY).await {
+            if to_retry.is_empty() || !self.pause(&assigned, pause).await {
                 return;
             }
             batch = to_retry;
         }
-    }
-
-    /// Sends failed messages back to a broker for a later delivery. Returns those that no broker accepted.
-    async fn return_failed(
-        &self,
-        batch: &[ReceivedMessage],
-        delay_level: i32,
-        error: Option<&str>,
-    ) -> Vec<ReceivedMessage> {
-        if self.broadcast.is_some() {
-            tracing::warn!(group = %self.name, messages = batch.len(), "a handler failed; broadcast messages are not retried");
-            return Vec::new();
-        }
-        let mut not_accepted = Vec::new();
-        for message in batch {
-            if let Err(error) = self.send_back(message, delay_level, error).await {
-                if !self.inner().has_outage() {
-                    tracing::warn!(
-                        group = %self.name, message_id = %message.message_id, %error,
-                        "no broker accepted a failed message for a retry; this client retries it"
-                    );
-                }
-                not_accepted.push(message.clone());
-            }
-        }
-        not_accepted
     }
 }
 

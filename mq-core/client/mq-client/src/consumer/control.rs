@@ -31,13 +31,20 @@ impl RegisteredConsumer for PushConsumerInner {
                 None => MessageModel::Clustering,
             },
             subscription_data_set: self.subscriptions.values().cloned().collect(),
-            ..ConsumerData::default()
+            unit_mode: false,
+            checkback_receives: self.options.scheduled.is_some() && self.broadcast.is_none(),
         }
     }
 
     fn members_changed(&self) {
         self.group_changed.store(true, Ordering::Relaxed);
         self.rebalance_requested.notify_one();
+    }
+
+    fn capabilities_changed(&self) {
+        if self.options.scheduled.is_some() {
+            self.rebalance_requested.notify_one();
+        }
     }
 
     fn master_changed(self: Arc<Self>) {
@@ -75,18 +82,13 @@ impl RegisteredConsumer for PushConsumerInner {
     fn consume_directly(self: Arc<Self>, message: ReceivedMessage) -> ConsumeDirectlyFuture {
         Box::pin(async move {
             let began = Instant::now();
-            let (consume_result, remark) = match self.call_handler(vec![message], None).await {
-                ConsumeAction::Ack => (DirectResult::Success, None),
-                ConsumeAction::Failed(error)
-                | ConsumeAction::FailedAt { error, .. }
-                | ConsumeAction::Postpone { reason: error, .. } => (DirectResult::Later, Some(error)),
-                ConsumeAction::RetryLater | ConsumeAction::RetryAfterLevel(_) => (DirectResult::Later, None),
-            };
+            let action = self.call_handler(vec![message], None).await;
+            let consume_result = if action == ConsumeAction::Ack { DirectResult::Success } else { DirectResult::Later };
             ConsumeDirectlyResult {
                 auto_commit: true,
                 consume_result,
                 order: self.mode == ConsumeMode::Orderly,
-                remark,
+                remark: action.error().map(str::to_owned),
                 spent_time_mills: began.elapsed().as_millis() as u64,
             }
         })

@@ -3,8 +3,10 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::assigned_queue::AssignedQueue;
+use super::scheduled::Lease;
 use crate::message::ReceivedMessage;
 
 /// What a consumer does with a batch after its handler.
@@ -38,13 +40,62 @@ pub enum ConsumeAction {
         /// Why the handler cannot work at present.
         reason: String,
     },
+    /// One message comes again after a delay, which uses no retry. Those before it are done, and the later ones wait.
+    DelayAt {
+        /// The position of the message in the batch. A position beyond the end means the last message.
+        index: usize,
+        /// A consumer that pulls keeps the message in memory meanwhile.
+        delay: Duration,
+    },
+    /// Like `FailedAt`, but no retry can help, so the message becomes a dead letter at once.
+    DeadLetterAt {
+        /// The position of the message in the batch. A position beyond the end means the last message.
+        index: usize,
+        /// The text of the error.
+        error: String,
+    },
 }
 
-/// A consumer's right to handle the messages of a queue.
+impl ConsumeAction {
+    /// Returns how many messages of a batch precede the one at which the handler has stopped.
+    pub(super) fn done(&self, batch: usize) -> usize {
+        match self {
+            Self::Ack => batch,
+            Self::RetryLater | Self::Failed(_) | Self::RetryAfterLevel(_) => 0,
+            Self::FailedAt { index, .. }
+            | Self::Postpone { index, .. }
+            | Self::DelayAt { index, .. }
+            | Self::DeadLetterAt { index, .. } => (*index).min(batch - 1),
+        }
+    }
+
+    pub(super) fn error(&self) -> Option<&str> {
+        match self {
+            Self::Failed(error)
+            | Self::FailedAt { error, .. }
+            | Self::DeadLetterAt { error, .. }
+            | Self::Postpone { reason: error, .. } => Some(error),
+            Self::Ack | Self::RetryLater | Self::RetryAfterLevel(_) | Self::DelayAt { .. } => None,
+        }
+    }
+}
+
+/// A consumer's right to handle a batch.
 pub struct QueueOwnership {
-    pub(super) assigned: Arc<AssignedQueue>,
-    pub(super) needs_lock: bool,
+    pub(super) claim: Claim,
     pub(super) is_retry: bool,
+}
+
+pub(super) enum Claim {
+    Queue {
+        assigned: Arc<AssignedQueue>,
+        needs_lock: bool,
+    },
+    /// `index` is the position of the batch's first message.
+    Lease {
+        lease: Arc<Lease>,
+        index: usize,
+    },
 }
 
 impl QueueOwnership {
@@ -54,10 +105,15 @@ impl QueueOwnership {
         self.is_retry
     }
 
-    /// Returns false if the queue was revoked, or if an orderly consumer has lost its lock.
+    /// Returns false if the queue was revoked, an orderly consumer has lost its lock, or the batch's invisible time is over.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        !self.assigned.dropped.is_cancelled() && (!self.needs_lock || self.assigned.is_locked())
+        match &self.claim {
+            Claim::Queue { assigned, needs_lock } => {
+                !assigned.dropped.is_cancelled() && (!needs_lock || assigned.is_locked())
+            }
+            Claim::Lease { lease, index } => lease.holds(*index),
+        }
     }
 }
 

@@ -17,6 +17,7 @@ mod orderly;
 mod pull_consumer;
 mod push_consumer;
 mod rebalance;
+mod scheduled;
 mod send_back;
 mod stats;
 
@@ -29,3 +30,4 @@ pub use handler::{ConsumeAction, MessageHandler, QueueOwnership};
 pub use in_flight::FlowControlLimits;
 pub(crate) use inbox::InboxLookupFn;
 pub use pull_consumer::{PullConsumer, PullConsumerBuilder};
+pub use scheduled::ScheduledOptions;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use mq_protocol::ByteString;
@@ -16,6 +17,7 @@ use super::assigned_queue::AssignedQueue;
 use super::handler::ConsumeAction;
 use super::in_flight::FlowControlLimits;
 use super::push_consumer::{ConsumeMode, PushConsumerInner};
+use super::send_back::DEAD_LETTER_LEVEL;
 use crate::clock;
 use crate::message::ReceivedMessage;
 
@@ -37,10 +39,8 @@ impl KeyWorker {
         loop {
             let batch = self.assigned.scheduler.lock().next_batch(&self.key, self.consumer.options.batch);
             let Some(mut batch) = batch else { return };
-            // A message with an unwanted tag fails, so it gets a batch of its own.
-            if let Some(index) = batch.iter().position(|message| !self.consumer.subscribes_to(message)) {
-                self.assigned.scheduler.lock().put_back(&self.key, batch.split_off(index.max(1)));
-            }
+            let rest = batch.split_off(self.consumer.wanted_batch(&batch));
+            self.assigned.scheduler.lock().put_back(&self.key, rest);
             if !self.consume(batch).await {
                 self.interrupted.cancel();
                 return;
@@ -50,23 +50,36 @@ impl KeyWorker {
 
     /// Handles a batch until it is acknowledged or becomes dead letters. Returns false if it must be pulled again.
     async fn consume(&self, mut batch: Vec<ReceivedMessage>) -> bool {
-        let mut is_retry = false;
-        while let Some(action) = self.attempt(&batch, is_retry).await {
-            is_retry = true;
-            let error = match &action {
-                ConsumeAction::Failed(error) => Some(&**error),
-                ConsumeAction::FailedAt { index, error } => {
-                    self.isolate(&mut batch, *index);
-                    Some(&**error)
-                }
-                ConsumeAction::Postpone { index, .. } => {
-                    self.isolate(&mut batch, *index);
+        let mut pause = None;
+        while let Some(action) = self.attempt(&batch, pause).await {
+            pause = Some(self.consumer.options.orderly_pause);
+            let done = action.done(batch.len());
+            let error = action.error();
+            // The boxes keep the large futures of sends out of every worker.
+            let is_finished = match &action {
+                ConsumeAction::Ack => true,
+                ConsumeAction::Postpone { .. } => {
+                    self.isolate(&mut batch, done);
                     continue;
                 }
-                _ => None,
+                ConsumeAction::DelayAt { delay, .. } => {
+                    self.isolate(&mut batch, done);
+                    pause = Some(*delay);
+                    continue;
+                }
+                ConsumeAction::DeadLetterAt { .. } => {
+                    self.isolate(&mut batch, done);
+                    Box::pin(self.consumer.return_failed(&batch, DEAD_LETTER_LEVEL, error)).await.is_empty()
+                }
+                ConsumeAction::FailedAt { .. } => {
+                    self.isolate(&mut batch, done);
+                    Box::pin(self.consumer.move_to_dead_letters(&batch, error)).await
+                }
+                ConsumeAction::RetryLater | ConsumeAction::RetryAfterLevel(_) | ConsumeAction::Failed(_) => {
+                    Box::pin(self.consumer.move_to_dead_letters(&batch, error)).await
+                }
             };
-            // The box keeps the large future of a send out of every worker.
-            if action == ConsumeAction::Ack || Box::pin(self.consumer.move_to_dead_letters(&batch, error)).await {
+            if is_finished {
                 self.consumer.settle(&self.assigned, &batch);
                 return true;
             }
@@ -80,19 +93,18 @@ impl KeyWorker {
 
     /// Leaves only the failed message in the batch. The earlier ones are done, and the later ones wait again.
     fn isolate(&self, batch: &mut Vec<ReceivedMessage>, failed: usize) {
-        let failed = failed.min(batch.len() - 1);
         self.assigned.scheduler.lock().put_back(&self.key, batch.split_off(failed + 1));
         self.consumer.settle(&self.assigned, &batch[..failed]);
         batch.drain(..failed);
     }
 
-    /// Waits for the batch's turn, and calls the handler. `None`: the queue has ended, or its lock is lost.
-    async fn attempt(&self, batch: &[ReceivedMessage], is_retry: bool) -> Option<ConsumeAction> {
+    /// Waits for the batch's turn, and calls the handler. A retry has a pause. `None`: the queue has ended, or its lock is lost.
+    async fn attempt(&self, batch: &[ReceivedMessage], pause: Option<Duration>) -> Option<ConsumeAction> {
         let consumer = &self.consumer;
         let turn = async {
             let mut retry_permit = None;
-            if is_retry {
-                sleep(consumer.options.orderly_pause).await;
+            if let Some(pause) = pause {
+                sleep(pause).await;
                 retry_permit = Some(consumer.retry_permits.acquire().await.expect("the semaphore is never closed"));
             }
             (retry_permit, consumer.permits.acquire().await.expect("the semaphore is never closed"))
@@ -105,7 +117,7 @@ impl KeyWorker {
         if consumer.broadcast.is_none() && !self.assigned.is_locked() {
             return None;
         }
-        consumer.handle(&self.assigned, batch, is_retry).await
+        consumer.handle(batch, consumer.ownership(&self.assigned, pause.is_some())).await
     }
 
     fn report_failure(&self, first: &ReceivedMessage, error: &str) {

@@ -22,9 +22,10 @@ use super::assigned_queue::AssignedQueue;
 use super::builder::PushOptions;
 use super::calls::{PullRequest, PullResult, PullStatus};
 use super::filter::matches_tags;
-use super::handler::{BoxedHandler, ConsumeAction, QueueOwnership};
+use super::handler::{BoxedHandler, Claim, ConsumeAction, QueueOwnership};
 use super::inbox::InboxLookupFn;
 use super::local_offsets::LocalOffsets;
+use super::scheduled::Sources;
 use super::stats::ConsumerStats;
 use crate::client::{Client, ClientInner, SHUTDOWN_TIMEOUT};
 use crate::error::ClientError;
@@ -33,6 +34,8 @@ use crate::producer::Producer;
 use crate::tasks::wait_for_all;
 use crate::trace::Tracer;
 
+/// Pause before a postponed batch is handled again.
+pub(super) const POSTPONE_DELAY: Duration = Duration::from_secs(1);
 const FAILED_PULL_BACKOFF: Duration = Duration::from_secs(1);
 /// A broker that responds to an empty pull faster than this does not hold pulls. Pulling again at once would be a busy
 /// loop.
@@ -66,6 +69,8 @@ pub(super) struct PushConsumerInner {
     /// Sends copies of failed messages to the retry topic if their broker does not accept them.
     pub(super) producer: Producer,
     pub(super) assigned: Mutex<BTreeMap<Arc<MessageQueue>, Arc<AssignedQueue>>>,
+    /// The topics and brokers from which it receives instead of pulling.
+    pub(super) sources: Sources,
     /// For orderly consumers: queues that were assigned to other members while this one still handles their last
     /// batches. Nobody may begin them before that.
     pub(super) leaving: Mutex<BTreeSet<Arc<MessageQueue>>>,
@@ -222,14 +227,14 @@ impl PushConsumerInner {
         self.rebalance_requested.notify_one();
     }
 
-    /// Calls the user's handler with a batch of a queue, and notes the result. `None`: the consumer stops, and the
-    /// handler was not called.
-    pub(super) async fn handle(
-        &self,
-        assigned: &Arc<AssignedQueue>,
-        batch: &[ReceivedMessage],
-        is_retry: bool,
-    ) -> Option<ConsumeAction> {
+    pub(super) fn ownership(&self, assigned: &Arc<AssignedQueue>, is_retry: bool) -> QueueOwnership {
+        let needs_lock = self.mode == ConsumeMode::Orderly && self.broadcast.is_none();
+        QueueOwnership { claim: Claim::Queue { assigned: assigned.clone(), needs_lock }, is_retry }
+    }
+
+    /// Calls the user's handler with a batch, and notes the result. `None`: the consumer stops, and the handler was not
+    /// called.
+    pub(super) async fn handle(&self, batch: &[ReceivedMessage], ownership: QueueOwnership) -> Option<ConsumeAction> {
         // Take the token before looking at `stop`, because a shutdown waits only for the tokens that it finds.
         let _running = self.handling.token();
         if self.stop.is_cancelled() {
@@ -237,12 +242,10 @@ impl PushConsumerInner {
         }
         let handling = self.tracer.as_ref().and_then(|tracer| Some((tracer, tracer.begun(&self.name, batch)?)));
         let began = Instant::now();
-        let needs_lock = self.mode == ConsumeMode::Orderly && self.broadcast.is_none();
-        let ownership = QueueOwnership { assigned: assigned.clone(), needs_lock, is_retry };
         let action = self.call_handler(batch.to_vec(), Some(ownership)).await;
         let took = began.elapsed();
         let acknowledged = action == ConsumeAction::Ack;
-        self.stats.handled(&assigned.queue.topic, batch.len(), took, acknowledged);
+        self.stats.handled(&batch[0].queue.topic, batch.len(), took, acknowledged);
         if let Some((tracer, handling)) = handling {
             tracer.handled(&self.name, handling, took, acknowledged);
         }
@@ -253,6 +256,11 @@ impl PushConsumerInner {
     /// messages of members with other tags: on Apache's broker, or if those members have left.
     pub(super) fn subscribes_to(&self, message: &ReceivedMessage) -> bool {
         self.subscriptions.get(&*message.topic).is_none_or(|subscription| matches_tags(subscription, message))
+    }
+
+    /// Returns how many of these messages may share a call. One with an unwanted tag fails, so it comes alone.
+    pub(super) fn wanted_batch(&self, messages: &[ReceivedMessage]) -> usize {
+        messages.iter().position(|message| !self.subscribes_to(message)).map_or(messages.len(), |index| index.max(1))
     }
 
     /// Fails the whole batch without a call if it has an unwanted tag. So callers keep such messages apart from the others.

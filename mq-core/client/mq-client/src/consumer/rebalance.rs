@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::assigned_queue::AssignedQueue;
 use super::local_offsets::LocalOffsets;
 use super::push_consumer::{ConsumeMode, PushConsumerInner};
+use super::scheduled::ReadMode;
 use crate::error::{CallError, ClientError};
 use crate::route::Route;
 
@@ -62,29 +63,45 @@ impl PushConsumerInner {
     }
 
     async fn rebalance_topic(self: &Arc<Self>, topic: &str) -> bool {
+        let name = topic.into();
+        let Some(route) = self.stop.run_until_cancelled(self.inner().routes.get(&name)).await else { return false };
+        let Ok(route) =
+            route.inspect_err(|error| tracing::debug!(group = %self.name, topic, %error, "rebalance failed"))
+        else {
+            return false;
+        };
         let assignment = tokio::select! {
             biased;
             // A late assignment would lock queues after the shutdown has released them.
             () = self.stop.cancelled() => return false,
-            assignment = self.assignment(topic) => assignment,
+            assignment = self.assignment(&route) => assignment,
         };
-        match assignment {
+        let is_applied = match assignment {
             Ok(Some(assignment)) => self.apply_assignment(topic, assignment).await,
             Ok(None) => false,
             Err(error) => {
                 tracing::debug!(group = %self.name, topic, %error, "rebalance failed");
                 false
             }
+        };
+        let are_sources_open = self.update_sources(&route);
+        if route.readable.iter().any(|queue| self.read_mode(&route, queue) == ReadMode::Unknown) {
+            self.stop.run_until_cancelled(self.inner().heartbeat_all()).await;
+            return false;
         }
+        is_applied && are_sources_open
     }
 
-    /// Returns this member's queues of a topic. `None`: the brokers do not know it, or the others, as members yet.
-    async fn assignment(&self, topic: &str) -> Result<Option<Vec<QueueRef>>, ClientError> {
-        let route = self.inner().routes.get(&topic.into()).await?;
+    /// Returns the queues that this member pulls. `None`: the brokers do not know it, or the others, as members yet.
+    async fn assignment(&self, route: &Route) -> Result<Option<Vec<QueueRef>>, ClientError> {
+        let is_pulled = |queue: &QueueRef| self.read_mode(route, queue) == ReadMode::Pull;
+        if self.options.scheduled.is_some() && !route.readable.iter().any(is_pulled) {
+            return Ok(Some(Vec::new()));
+        }
         if self.broadcast.is_some() {
             return Ok(Some(route.readable.clone()));
         }
-        let members = self.members(&route).await?;
+        let members = self.members(route).await?;
         if Instant::now() < *self.no_rebalance_before.lock() {
             return Ok(None);
         }
@@ -93,7 +110,9 @@ impl PushConsumerInner {
             self.inner().heartbeat_all().await;
             return Ok(None);
         }
-        Ok(Some(self.options.allocation.allocate(me, &route.readable, &members)))
+        Ok(Some(
+            self.options.allocation.allocate(me, &route.readable, &members).into_iter().filter(is_pulled).collect(),
+        ))
     }
 
     /// Returns the group's members from the first broker that responds, because every broker knows all of them.

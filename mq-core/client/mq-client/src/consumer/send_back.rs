@@ -9,6 +9,8 @@ use crate::message::{Message, ReceivedMessage};
 
 /// The delay level of the first retry. Each further retry has the next level.
 const FIRST_RETRY_LEVEL: i32 = 3;
+/// The delay level that makes a dead letter.
+pub(super) const DEAD_LETTER_LEVEL: i32 = -1;
 
 impl PushConsumerInner {
     /// Returns the limit of retries. `None`: the group's setting on the broker counts.
@@ -20,9 +22,35 @@ impl PushConsumerInner {
         }
     }
 
+    /// Sends failed messages back to a broker for a later delivery. Returns those that no broker accepted.
+    pub(super) async fn return_failed(
+        &self,
+        batch: &[ReceivedMessage],
+        delay_level: i32,
+        error: Option<&str>,
+    ) -> Vec<ReceivedMessage> {
+        if self.broadcast.is_some() {
+            tracing::warn!(group = %self.name, messages = batch.len(), "a handler failed; broadcast messages are not retried");
+            return Vec::new();
+        }
+        let mut not_accepted = Vec::new();
+        for message in batch {
+            if let Err(error) = self.send_back(message, delay_level, error).await {
+                if !self.inner().has_outage() {
+                    tracing::warn!(
+                        group = %self.name, message_id = %message.message_id, %error,
+                        "no broker accepted a failed message for a retry; this client retries it"
+                    );
+                }
+                not_accepted.push(message.clone());
+            }
+        }
+        not_accepted
+    }
+
     /// Sends a failed message back to its broker. If that fails, sends a copy to the retry topic on any broker.
     /// `failure` is the text of the handler's error.
-    pub(super) async fn send_back(
+    async fn send_back(
         &self,
         message: &ReceivedMessage,
         delay_level: i32,
