@@ -106,9 +106,6 @@ pub struct CommonServiceArgs {
     /// The token of operators and of other services. Without one, nobody has their rights.
     #[arg(long, env = "ADMIN_TOKEN")]
     pub admin_token: Option<Secret>,
-    /// An order's event becomes a dead letter after this many retries, one each second. Outages use no retries.
-    #[arg(long, env = "MAX_RETRIES", default_value = "3600")]
-    pub max_retries: u32,
     #[command(flatten)]
     pub publishing: PublisherArgs,
 }
@@ -127,7 +124,6 @@ impl CommonServiceArgs {
             name_servers: self.namesrv_addr,
             access: AccessControl::new(Clock::system(), self.session_key, self.admin_token),
             publishing: self.publishing.into(),
-            max_retries: self.max_retries,
         };
         Ok((listener, context))
     }

@@ -57,7 +57,7 @@ pub type FeedInterruption = watch::Receiver<Option<String>>;
 /// `source_url` names the orders' database. The service fails if no retry can help, for example with a malformed URL.
 pub async fn open(context: ServiceContext, source_url: String) -> anyhow::Result<(Service, FeedInterruption)> {
     let mut service = Service::open(&context, &SCHEMA).await?;
-    let ServiceContext { db, clock, access, max_retries, .. } = context;
+    let ServiceContext { db, clock, access, .. } = context;
     let feed_id = Box::pin(store::initialize(&db)).await?;
     let txn = service.producer(GROUP, &[ORDER_CHANGES]).await?;
     let watermark = FeedTimeWatermark::default();
@@ -80,8 +80,6 @@ pub async fn open(context: ServiceContext, source_url: String) -> anyhow::Result
 
     let consumer = service
         .idempotent_consumer(GROUP, None)?
-        .in_order()
-        .max_retries(max_retries)
         .max_batch(MAX_BATCH)
         .linger(Duration::ZERO)
         .on_batch(ORDER_CHANGES, async move |batch| {

@@ -30,9 +30,8 @@ const LINGER: Duration = Duration::from_millis(400);
 const MAX_BATCH: usize = 64;
 /// How many batches of one consumer group run at once. It is low, to leave database connections for HTTP requests.
 const CONCURRENCY: usize = 3;
-/// Offsets are committed often, because the web pages show each group's lag. Also, a flash sale rebuilds lost Redis
-/// state only after the committed offsets cover all purchases.
-const OFFSET_COMMIT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the events of a killed service wait. It is short, because buyers wait for them.
+const INVISIBLE_TIME: Duration = Duration::from_secs(3);
 
 /// The transaction of a handler or of a producer.
 pub type Transaction = txn_sdk::Transaction<DatabaseConnection>;
@@ -43,12 +42,10 @@ pub struct ServiceContext {
     pub db: DatabaseConnection,
     pub clock: Clock,
     pub name_servers: String,
-    /// Identifies this process to the broker. It survives a restart, so the process regains its queue locks at once.
+    /// Identifies this process in operators' tools.
     pub instance: String,
     pub access: Arc<AccessControl>,
     pub publishing: PublisherOptions,
-    /// An order's event becomes a dead letter after this many retries, one each second.
-    pub max_retries: u32,
 }
 
 impl FromRef<ServiceContext> for Arc<AccessControl> {
@@ -115,7 +112,7 @@ impl Service {
         let inbox = inbox.dedupe_by(DedupeKey::Business).retention(INBOX_RETENTION);
         let inbox = inbox.described_by(move |message| describe(db.clone(), message));
         let consumer = Consumer::builder(&self.context.name_servers).group(group).inbox(inbox);
-        self.register(group, consumer.in_order().max_retries(self.context.max_retries))
+        self.register(group, consumer)
     }
 
     /// Returns a consumer for handlers that may safely run twice. Its messages use no retries while the database is
@@ -142,7 +139,7 @@ impl Service {
         self.readiness.consumers.push((group, consumer.counters()));
         let consumer = consumer.linger(LINGER).max_batch(MAX_BATCH).concurrency(CONCURRENCY);
         let consumer = consumer.instance(format!("{group}-{}", self.context.instance));
-        Ok(consumer.offset_commit_interval(OFFSET_COMMIT_INTERVAL))
+        Ok(consumer.invisible_time(INVISIBLE_TIME))
     }
 
     /// Makes `/readyz` fail while `check` returns a problem.

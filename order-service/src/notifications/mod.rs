@@ -31,8 +31,6 @@ pub async fn open(context: ServiceContext, provider: NotificationClient) -> anyh
     // No transaction can include the provider, so there is no inbox. The provider recognises a repeated text by its key.
     let consumer = service
         .idempotent_consumer(GROUP, Some(breaker.clone()))?
-        .in_order()
-        .max_retries(context.max_retries)
         .with_state(Arc::new(NoticeSender { db: context.db.clone(), provider }))
         .on_batch(events::tagged(&[tag::PAID]), async |sender, batch| {
             sender.send(refund_flags::exclude_refunded(&sender.db, batch).await?).await

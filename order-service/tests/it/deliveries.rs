@@ -21,7 +21,6 @@ use shop_platform::clock::Clock;
 use shop_platform::events::{self, OrderItem, OrderPaid, OrderRefund, OrderShipped, ParcelSent, tag};
 use shop_platform::http::{ADMIN_HEADER, MerchantKey, http_client};
 use shop_platform::partners::{CarrierClient, NotificationChannel, NotificationClient, ParcelHandoverRequest};
-use shop_platform::service::ServiceContext;
 use shop_platform::signature::Secret;
 use shop_platform::third_party::ThirdPartyClient;
 use shop_platform::{breaker, database, refund_flags};
@@ -32,7 +31,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use txn_sdk::{Message, Msg, ReceivedMessage};
 
 use crate::shop::{listen, status_and_name};
-use crate::support::{DatabaseEngine, EmptyDatabase, ManualClock, access, collect, context, plain_event};
+use crate::support::{
+    DatabaseEngine, EmptyDatabase, ManualClock, access, collect, context, plain_event, retry_each_second,
+};
 
 const ADMIN: &str = "admin";
 
@@ -92,7 +93,7 @@ impl LogisticsNotificationsFixture {
         Self::with_max_retries(3600).await
     }
 
-    async fn with_max_retries(max_retries: u32) -> LogisticsNotificationsFixture {
+    async fn with_max_retries(max_retries: i32) -> LogisticsNotificationsFixture {
         let cluster = crate::shop::cluster().await;
         let name_servers = cluster.name_servers();
         let clock = ManualClock::at_ms(Clock::system().now_ms());
@@ -102,6 +103,9 @@ impl LogisticsNotificationsFixture {
             [EmptyDatabase::new(DatabaseEngine::Sqlite).await, EmptyDatabase::new(DatabaseEngine::Sqlite).await];
         let shutdown = CancellationToken::new();
 
+        retry_each_second(&name_servers, logistics::GROUP, 3600).await;
+        retry_each_second(&name_servers, notifications::GROUP, max_retries).await;
+
         let (listener, logistics_url) = listen().await;
         let carrier = CarrierClient::new(&partners.url, partners.merchant.clone());
         let service = logistics::open(context(&databases[0], &name_servers).await, carrier).await.unwrap();
@@ -109,7 +113,7 @@ impl LogisticsNotificationsFixture {
 
         let (listener, notifications_url) = listen().await;
         let provider = NotificationClient::new(&partners.url, partners.merchant.clone());
-        let context = ServiceContext { max_retries, ..context(&databases[1], &name_servers).await };
+        let context = context(&databases[1], &name_servers).await;
         let service = notifications::open(context, provider).await.unwrap();
         tokio::spawn(service.run(listener.into(), shutdown.clone()));
 

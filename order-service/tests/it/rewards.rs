@@ -23,14 +23,15 @@ use shop_platform::access::AccessControl;
 use shop_platform::clock::Clock;
 use shop_platform::events::{self, OrderPaid, OrderRefund, tag};
 use shop_platform::http::{ADMIN_HEADER, Problem, http_client};
-use shop_platform::service::ServiceContext;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use txn_sdk::{Consumer, Inbox};
 
 use crate::shop::status_and_name;
-use crate::support::{DatabaseEngine, EmptyDatabase, access, context, on_each_database, plain_event};
+use crate::support::{
+    DatabaseEngine, EmptyDatabase, access, context, on_each_database, plain_event, retry_each_second,
+};
 
 const ADMIN: &str = "admin";
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -55,7 +56,8 @@ impl RewardsFixture {
         let orders = Producer::builder(&name_servers).group("orders").build().await.unwrap();
 
         let (listener, packets_url) = listen().await;
-        let options = ServiceContext { max_retries: 3, ..context(&databases[0], &name_servers).await };
+        retry_each_second(&name_servers, GROUP, 3).await;
+        let options = context(&databases[0], &name_servers).await;
         tokio::spawn(red_packets::open(options, open_for).await.unwrap().run(listener.into(), shutdown.clone()));
 
         let (listener, points_url) = listen().await;

@@ -4,6 +4,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use mq_admin::Admin;
+use mq_client::ClientOptions;
+use mq_protocol::body::{RetryPolicy, SubscriptionGroupConfig};
 use mq_testkit::database::{DatabaseKind, SharedDatabaseServer};
 use order_service::orders::products::{NewProduct, Products};
 use order_service::schemas;
@@ -209,13 +212,20 @@ pub(crate) async fn context(database: &EmptyDatabase, name_servers: &str) -> Ser
             check_interval: Duration::from_secs(1),
             deadline: Duration::from_secs(12),
         },
-        max_retries: 3600,
     }
 }
 
 /// An order's event for a plain producer. It has no commit order, so the test waits between two events of an order.
 pub(crate) fn plain_event(tag: &'static str, order_id: &str, body: &impl Serialize) -> Message {
     events::message(events::ORDER_EVENTS, order_id, body).tags(tag)
+}
+
+/// Has the broker retry a group's messages each second, instead of for hours.
+pub(crate) async fn retry_each_second(name_servers: &str, group: &str, retry_max_times: i32) {
+    let group_retry_policy = RetryPolicy::json_of_intervals(&[Duration::from_secs(1)]);
+    let config =
+        SubscriptionGroupConfig { group_name: group.into(), retry_max_times, group_retry_policy, ..Default::default() };
+    Admin::new(ClientOptions::new(name_servers)).unwrap().put_group(&config).await.unwrap();
 }
 
 /// Collects the bodies of a topic until the test ends.

@@ -36,7 +36,6 @@ async fn main() -> Result<()> {
         .inbox(Inbox::new(db.clone()))
         .on(Subscription::tags("ORDERS", ["PLACED"]), open_entry)
         .on(Subscription::tags("ORDERS", ["PAID", "PAID_BY_VOUCHER"]), settle_entry);
-    let ledger = if makes("unordered-consumer") { ledger } else { ledger.in_order() };
     let closer = Consumer::builder(&namesrv).group("closer").inbox(Inbox::new(db)).on("PAYMENT_DUE", close_order);
     let texts = Consumer::builder(&namesrv).group("texts").at_least_once().on("ORDERS", send_text);
 

@@ -128,7 +128,7 @@ mod trace;
 
 pub use consumer::{
     AtLeastOnce, ConsumeError, Consumer, ConsumerBuilder, ConsumerCounters, DedupeKey, DeliveryMode, DeliveryResult,
-    HandlerResult, Inbox, InboxError, InboxReader, Msg, RawBody, Subscription,
+    HandlerResult, Inbox, InboxError, InboxReader, Msg, PermanentError, RawBody, RetryAfter, Subscription,
 };
 #[cfg(feature = "sea-orm")]
 pub use database::SeaOrmTransaction;

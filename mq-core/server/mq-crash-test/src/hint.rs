@@ -4,8 +4,8 @@ use crate::plan::Scenario;
 
 const TIMER: &str = "the check passed until a timer fired, so look at its handler. Pass --no-early-timers only if that \
     handler reads the clock";
-const ORDER: &str = "a handler relies on the order of its messages. Order needs one topic, an order key and an ordered consumer, \
-    and one of the three is missing";
+const ORDER: &str = "a handler relies on the order of its messages. Order needs one topic and an order key, and one of them is \
+    missing";
 const DUPLICATE: &str = "a handler repeats its effect for a duplicate. Use an inbox, and write through its transaction";
 const MEMORY: &str =
     "the service relies on its memory, which a restart loses. Keep that state in the database or in the message";

@@ -99,7 +99,6 @@ impl TestSaleShop {
                 check_interval: Duration::from_secs(1),
                 deadline: Duration::from_secs(12),
             },
-            max_retries: 3600,
         };
         let options = OrderServiceOptions {
             gateway: GatewayOptions {

@@ -24,8 +24,7 @@ pub(crate) async fn run(broker: &TestBroker, db: SqlitePool) -> Result<()> {
         .group("red-packets")
         .inbox(Inbox::new(db))
         .on(Subscription::tags("ORDERS", ["PAID"]), issue_packet)
-        .on(Subscription::tags("ORDERS", ["REFUNDED"]), revoke_packet)
-        .in_order();
+        .on(Subscription::tags("ORDERS", ["REFUNDED"]), revoke_packet);
     let shutdown = until_handled(consumer.counters(), 2);
     consumer.run_until(shutdown).await?;
     txn.shutdown().await;

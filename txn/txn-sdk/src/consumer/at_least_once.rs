@@ -13,9 +13,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The guarantee of a consumer without an inbox: a handler gets each message **at least once**.
 ///
-/// A message may come again after its handler has succeeded, for example after a crash or a rebalance. Even
-/// [in order](Consumer::in_order), such a copy may follow later messages of its key. The handler must be idempotent. All
-/// copies share one [idempotency key](super::Msg::idempotency_key), which you can pass to a partner.
+/// A message may come again after its handler has succeeded, for example after a crash or a failover. Such a copy may
+/// follow later messages of its order key. The handler must be idempotent. All copies share one [idempotency key](super::Msg::idempotency_key), which you can pass to a partner.
 ///
 /// ```no_run
 /// # use txn_sdk::{Consumer, Msg, Subscription};
@@ -64,6 +63,7 @@ impl DeliveryBackend for AtLeastOnce {
         let messages = batch.iter().copied().cloned().collect();
         let Err(error) = (handler.0)(&mut (), messages).await else { return Ok(vec![None; batch.len()]) };
         if matches!(error, HandlerError::Failed(_))
+            && error.chosen_result().is_none()
             && let Some(is_outage) = &self.outage_probe
             && tokio::time::timeout(PROBE_TIMEOUT, is_outage()).await.unwrap_or(true)
         {

@@ -51,8 +51,11 @@ fn is_outage(error: &DeliveryError) -> bool {
     )
 }
 
-fn order_key(message: &ReceivedMessage) -> (&MessageQueue, &str) {
-    (&message.queue, message.property(property::SHARDING_KEY).unwrap_or_default())
+/// What the messages have in common that must not overtake each other.
+#[derive(PartialEq, Eq, Hash)]
+enum OrderKey<'m> {
+    Key { topic: &'m str, key: &'m str },
+    Queue(&'m MessageQueue),
 }
 
 /// Takes messages out of the batches that have not run. It visits them in the order in which they would run.
@@ -90,16 +93,15 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
             match decide(&error, &batch, lost_before) {
                 FailureAction::Postpone => {
                     postponed_because = error.to_string();
-                    // The failed shard's messages wait. In an ordered consumer, later messages of their order keys wait
-                    // too, even on other shards.
-                    let mut waiting_keys: HashSet<_> = batch.iter().copied().map(order_key).collect();
+                    // The failed shard's messages wait. Later messages of their order keys wait too, even on other shards.
+                    let mut waiting_keys: HashSet<_> = batch.iter().filter_map(|it| self.order_key(it)).collect();
                     remove_messages(&mut parts, |index| {
-                        let key = order_key(&messages[index]);
+                        let key = self.order_key(&messages[index]);
                         if shards[index] == shard {
-                            waiting_keys.insert(key);
+                            waiting_keys.extend(key);
                             return true;
                         }
-                        self.options.is_ordered && waiting_keys.contains(&key)
+                        key.is_some_and(|key| waiting_keys.contains(&key))
                     });
                 }
                 FailureAction::Split => {
@@ -111,14 +113,23 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
                 FailureAction::TryAgain => parts.push_front(part),
                 FailureAction::Fail => {
                     results[part[0]] = Some(self.record_failure(batch[0], &error));
-                    if self.options.is_ordered {
-                        remove_messages(&mut parts, |index| order_key(&messages[index]) == order_key(batch[0]));
-                    }
+                    remove_messages(&mut parts, |index| self.have_one_key(&messages[index], batch[0]));
                 }
             }
         }
         let postponed = DeliveryResult::Postponed(postponed_because);
         results.into_iter().map(|result| result.unwrap_or_else(|| postponed.clone())).collect()
+    }
+
+    fn order_key<'m>(&self, message: &'m ReceivedMessage) -> Option<OrderKey<'m>> {
+        match message.property(property::SHARDING_KEY) {
+            Some(key) => Some(OrderKey::Key { topic: &message.topic, key }),
+            None => self.options.is_ordered.then_some(OrderKey::Queue(&message.queue)),
+        }
+    }
+
+    fn have_one_key(&self, one: &ReceivedMessage, other: &ReceivedMessage) -> bool {
+        self.order_key(one).is_some_and(|key| Some(key) == self.order_key(other))
     }
 
     /// Groups the indexes of the messages into batches. A message whose transaction has lost its connection before gets
@@ -131,10 +142,8 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
         let mut parts: VecDeque<Vec<usize>> = VecDeque::new();
         for (index, message) in messages.iter().enumerate() {
             // A message may overtake the batches of other shards, but no message of its order key.
-            let must_follow = |earlier: &usize| {
-                shards[*earlier] == shards[index]
-                    || (self.options.is_ordered && order_key(&messages[*earlier]) == order_key(message))
-            };
+            let must_follow =
+                |earlier: &usize| shards[*earlier] == shards[index] || self.have_one_key(&messages[*earlier], message);
             if let Some(part) = parts.iter_mut().rfind(|part| part.iter().any(must_follow))
                 && shards[part[0]] == shards[index]
                 && part.len() < self.options.max_batch
@@ -210,15 +219,19 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
 
     fn record_failure(&self, message: &ReceivedMessage, error: &DeliveryError) -> DeliveryResult {
         self.suspects.remove(message);
+        let chosen = if let DeliveryError::Handler { error, .. } = error { error.chosen_result() } else { None };
+        if let Some(later @ DeliveryResult::RetryAfter(_)) = chosen {
+            return later;
+        }
         self.counters.consumer_failed.add_one();
         if matches!(error, DeliveryError::Inbox(InboxError::TooOld { .. })) {
             self.counters.inbox_too_old.add_one();
         }
         tracing::warn!(
-            topic = %message.topic, message_id = %message.message_id, %error,
+            topic = %message.topic, message_id = %message.message_id, attempt = message.reconsume_times + 1, %error,
             "delivery failed; the message comes again, or becomes a dead letter after the last try"
         );
-        DeliveryResult::RetryLater(error.to_string())
+        chosen.unwrap_or_else(|| DeliveryResult::RetryLater(error.to_string()))
     }
 
     fn record_available(&self, shard: usize) {

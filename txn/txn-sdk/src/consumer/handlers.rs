@@ -8,7 +8,8 @@ use mq_client::{ReceivedMessage, property};
 use mq_protocol::fingerprint::inbox_fingerprint;
 use serde::de::DeserializeOwned;
 
-use super::{AtLeastOnce, Consumer, DeliveryMode, Inbox, Subscription};
+use super::outcome::{self, MAX_RETRY_DELAY, PermanentError, RetryAfter};
+use super::{AtLeastOnce, Consumer, DeliveryMode, DeliveryResult, Inbox, Subscription};
 use crate::database::Database;
 use crate::producer::Transaction;
 
@@ -69,6 +70,17 @@ pub enum HandlerError {
     Failed(anyhow::Error),
     #[error("the handler took longer than {0:?}: see Inbox::handler_timeout")]
     Timeout(std::time::Duration),
+}
+
+impl HandlerError {
+    /// Returns the result that the handler has asked for.
+    pub(super) fn chosen_result(&self) -> Option<DeliveryResult> {
+        let Self::Failed(error) = self else { return None };
+        match outcome::find(error) {
+            Some(RetryAfter(delay)) => Some(DeliveryResult::RetryAfter((*delay).min(MAX_RETRY_DELAY))),
+            None => outcome::find::<PermanentError>(error).map(|_| DeliveryResult::DeadLetter(self.to_string())),
+        }
+    }
 }
 
 /// Prints each cause once. The errors of sqlx and sea-orm have their source in their own text.
@@ -139,7 +151,7 @@ macro_rules! handler_methods {
 
         /// Handles 1 to [`max_batch`](Consumer::max_batch) messages in one call, and with an inbox in one transaction. Set
         /// [`linger`](Consumer::linger) to wait for more. A failed batch is split until the bad message is alone, so the handler
-        /// gets the others again. Only the bad message uses a retry. [In order](Consumer::in_order), a batch may mix several keys.
+        /// gets the others again. Only the bad message uses a retry. A batch may mix order keys, and keeps the order of each.
         pub fn on_batch<T: FromBody, F>(self, subscription: impl Into<Subscription>, handler: F) -> Self
         where
             F: for<'t> AsyncFnOnce($($type,)* Vec<Msg<T>>) -> HandlerResult,

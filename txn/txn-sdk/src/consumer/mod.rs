@@ -12,6 +12,7 @@ mod horizon;
 mod identity;
 mod inbox;
 mod mode;
+mod outcome;
 mod registry;
 mod run;
 mod shard;
@@ -31,6 +32,7 @@ pub use handlers::{HandlerResult, Msg, RawBody};
 pub use identity::DedupeKey;
 pub use inbox::{Inbox, InboxError, InboxReader};
 pub use mode::DeliveryMode;
+pub use outcome::{PermanentError, RetryAfter};
 pub use run::ConsumeError;
 pub use subscription::Subscription;
 use subscription::SubscriptionTable;
@@ -38,6 +40,8 @@ use suspects::SuspectMessages;
 
 const DEFAULT_CONCURRENCY: usize = 20;
 const DEFAULT_MAX_BATCH: usize = 32;
+/// It outlasts a broker's failover, and a killed instance holds its messages no longer.
+const DEFAULT_INVISIBLE_TIME: Duration = Duration::from_secs(10);
 /// The cap of `max_batch`. It equals a transaction's limit on publishes, so a handler can publish once per message.
 const LARGEST_BATCH: usize = 1000;
 /// The cap of `linger`. With a longer wait, the group would look stalled to operators.
@@ -93,6 +97,7 @@ impl ConsumerBuilder {
                 max_batch: DEFAULT_MAX_BATCH,
                 linger: Duration::ZERO,
                 max_retries: None,
+                invisible_time: DEFAULT_INVISIBLE_TIME,
                 instance: None,
                 offset_commit_interval: mq_client::PushOptions::default().commit_interval,
                 is_ordered: false,
@@ -111,6 +116,10 @@ impl ConsumerBuilder {
 /// |---|---|---|
 /// | [`inbox`](ConsumerBuilder::inbox) | `async \|tx, message\|` | What the handler does in `tx` happens exactly once |
 /// | [`at_least_once`](ConsumerBuilder::at_least_once) | `async \|message\|` | The handler runs at least once |
+///
+/// Checkback's broker delivers the messages of each [order key](crate::Message::in_commit_order) one after the other, and
+/// different keys at the same time. It retries a failed message at growing intervals, unless the handler returns
+/// [`RetryAfter`] or [`PermanentError`].
 ///
 /// A handler is an async function or closure that returns a [`HandlerResult`]. As in axum, it must be `Send` and `'static`, and each
 /// call gets a clone of it. With an inbox, a [timeout](Inbox::handler_timeout) limits it. With [`Inbox::for_producer`], it may [publish](crate::Transaction::publish).
@@ -137,6 +146,7 @@ struct ConsumerOptions {
     max_batch: usize,
     linger: Duration,
     max_retries: Option<u32>,
+    invisible_time: Duration,
     offset_commit_interval: Duration,
     instance: Option<String>,
     is_ordered: bool,
@@ -191,6 +201,10 @@ pub enum DeliveryResult {
     },
     /// The delivery failed. Deliver it again later, and count a retry. The text says why.
     RetryLater(String),
+    /// The handler has returned [`RetryAfter`]. Deliver the message again after this time, and count no retry.
+    RetryAfter(Duration),
+    /// The handler has returned [`PermanentError`]. Do not deliver the message again. The text says why.
+    DeadLetter(String),
     /// The database or a partner is unavailable, or an earlier message of the same order key failed. Deliver the message again
     /// later, and count no retry. The text says why.
     Postponed(String),
@@ -233,23 +247,30 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     /// when its oldest message has waited this long. For example, 20 ms give batches of about ten at 500 messages a second.
     ///
     /// The default is zero, so batches form only while the [concurrency](Self::concurrency) is used up. More than a minute
-    /// counts as a minute. [In order](Self::in_order), a message first waits for the earlier batch of its key.
+    /// counts as a minute. A message first waits for the earlier batch of its order key.
     pub fn linger(mut self, linger: Duration) -> Self {
         self.options.linger = linger.min(LONGEST_LINGER);
         self
     }
 
-    /// Names this member of the group, like Kafka's `group.instance.id`. The default is random.
+    /// Sets how long the messages of a killed instance wait before another one gets them, from 1 s to 12 hours. The default is
+    /// ten seconds. A running instance renews this time, so it does not limit handlers.
+    pub fn invisible_time(mut self, time: Duration) -> Self {
+        self.options.invisible_time = time.clamp(Duration::from_secs(1), Duration::from_hours(12));
+        self
+    }
+
+    /// Names this member of the group in operators' tools. The default is random.
     ///
-    /// The queues of a consumer [in order](Self::in_order) stay locked for a minute after it is killed. A process with the same name
-    /// and IP address takes them over at once. Two running members must never share both, because each would get the same queues.
+    /// On Apache's broker, the queues of a consumer [in order](Self::in_order) stay locked for a minute after it is killed. A process
+    /// with the same name and IP address takes them over at once. Two running members must never share both.
     pub fn instance(mut self, name: impl Into<String>) -> Self {
         self.options.instance = Some(name.into());
         self
     }
 
-    /// Sets how often the consumer reports its offsets, from which the brokers compute the group's lag. The default is five
-    /// seconds. Less than 10 ms counts as 10 ms.
+    /// Sets how often the consumer reports its offsets to Apache's brokers, which compute the group's lag from them. The default is
+    /// five seconds. Less than 10 ms counts as 10 ms.
     pub fn offset_commit_interval(mut self, interval: Duration) -> Self {
         self.options.offset_commit_interval = interval.max(Duration::from_millis(10));
         self
@@ -263,14 +284,11 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
         self
     }
 
-    /// Handles the messages of one [`in_commit_order`](crate::Message::in_commit_order) key and topic one after the other, in
-    /// the order of their commits, also across the handlers of different tags.
-    /// Different keys run at the same time, up to the [concurrency](Self::concurrency). The
-    /// messages of a queue that lack an order key count as one key. Set it in all instances of the group.
+    /// Also orders the messages without an order key: those of one queue count as one key. On Apache's broker, only this keeps the
+    /// order of keys. Set it in all instances of the group.
     ///
-    /// A message whose handler fails is tried again after a second, and the later messages of its key wait. Other keys
-    /// continue until 1,000 messages or 100 MiB wait in the queue. Retries are unlimited unless [`Consumer::max_retries`] sets
-    /// a limit. After that the message becomes a dead letter, and its key continues.
+    /// A message whose handler fails is tried again after a second, and the later messages of its key wait. Retries are unlimited
+    /// unless [`Consumer::max_retries`] sets a limit.
     pub fn in_order(mut self) -> Self {
         self.options.is_ordered = true;
         self

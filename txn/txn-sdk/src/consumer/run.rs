@@ -11,6 +11,7 @@ use std::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use mq_client::{
     ClientError, ConsumeAction, ConsumeFrom, MessageHandler, PushConsumer, QueueOwnership, ReceivedMessage,
+    ScheduledOptions,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -24,8 +25,8 @@ use crate::failpoints::{is_crash_test, reach_soon};
 
 /// How often the waiting deliveries of lost queues are given up. A rebalance waits for them.
 const OWNERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A crash test waits for the offsets several times for each crash.
-const CRASH_TEST_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// A crash test waits for this time after each crash.
+const CRASH_TEST_INVISIBLE_TIME: Duration = Duration::from_secs(1);
 /// A postponed message counts against the client's concurrency. A consumer with shards takes this many more messages, so that
 /// those of a shard that is down leave room for the others.
 const MAX_POSTPONED_MESSAGES: usize = 4096;
@@ -100,6 +101,8 @@ impl PendingDelivery {
                     continue;
                 }
                 DeliveryResult::RetryLater(error) => self.finish(ConsumeAction::FailedAt { index, error }),
+                DeliveryResult::RetryAfter(delay) => self.finish(ConsumeAction::DelayAt { index, delay }),
+                DeliveryResult::DeadLetter(error) => self.finish(ConsumeAction::DeadLetterAt { index, error }),
                 DeliveryResult::Postponed(reason) => self.finish(ConsumeAction::Postpone { index, reason }),
             }
             return None;
@@ -133,7 +136,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     /// oldest message on the broker, so it misses nothing that was published before its first start.
     ///
     /// If the inbox's database is [unavailable](crate::ConsumerCounters::is_database_available) for ten seconds, the consumer leaves
-    /// its group, so that other members get its queues. It joins again when the database is back.
+    /// its group, so that other members get its messages. It joins again when the database is back.
     ///
     /// # Errors
     ///
@@ -218,7 +221,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
                 () = &mut shutdown => return Ok(()), // no broker has responded yet
             };
             while !is_stopping && availability::downtime(&self.shards) < LEAVE_AFTER {
-                self.counters.consumer_stuck_keys.store(consumer.stuck_keys().len() as u64, Ordering::Relaxed);
+                self.counters.consumer_stuck_keys.store(consumer.count_stuck_keys() as u64, Ordering::Relaxed);
                 is_stopping = timeout(CHECK_INTERVAL, &mut shutdown).await.is_ok();
             }
             if !is_stopping {
@@ -248,10 +251,6 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
             .client_options(|options| {
                 options.security.clone_from(&self.options.security);
                 options.instance.clone_from(&self.options.instance);
-                if is_crash_test() {
-                    // A restarted process with the same name takes over its queue locks, which otherwise last a minute.
-                    options.instance.get_or_insert_with(|| format!("crash-test-{}", self.group));
-                }
                 options.supervisor = Some(self.options.supervisor.clone());
             })
             .group(self.group.as_str())
@@ -262,8 +261,10 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
                 options.batch = if self.options.is_ordered { max_batch } else { 1 };
                 options.max_reconsume_times = self.options.max_retries;
                 options.order_by_key = true;
-                options.commit_interval =
-                    if is_crash_test() { CRASH_TEST_COMMIT_INTERVAL } else { self.options.offset_commit_interval };
+                let invisible_time =
+                    if is_crash_test() { CRASH_TEST_INVISIBLE_TIME } else { self.options.invisible_time };
+                options.scheduled = Some(ScheduledOptions { invisible_time, batch: max_batch });
+                options.commit_interval = self.options.offset_commit_interval;
             });
         let handler = DeliveryForwarder(hand_over);
         let builder = if self.options.is_ordered { builder.orderly(handler) } else { builder.concurrent(handler) };

@@ -155,7 +155,7 @@ mod smoke {
 mod deliveries {
     use super::*;
 
-    const ORDER_HINT: &str = "one topic, an order key and an ordered consumer";
+    const ORDER_HINT: &str = "one topic and an order key";
     /// Each paid order is still paid, also in the ledger. Each of the two events has sent at most one text.
     const CHECK: &str = r#"
         wrong=$(sqlite3 shop.db "SELECT count(*) FROM payments WHERE id NOT IN
@@ -195,12 +195,6 @@ mod deliveries {
         let command = output.lines().find_map(|line| line.strip_prefix("To repeat it: ")).unwrap();
         let (code, output) = shop.run(command);
         assert_eq!((code, rounds(&output, "FAILED")), (Some(1), vec!["reversed"]), "{output}");
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn unordered_consumer_fails() {
-        assert_fails("unordered-consumer", "reversed", ORDER_HINT);
     }
 
     #[test]

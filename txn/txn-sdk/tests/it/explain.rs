@@ -81,7 +81,7 @@ async fn explain_reports_the_inbox_state_when_an_effect_is_missing<D: TestDataba
     let done =
         explained(&admin, "done", |explanation| explanation.missing.is_empty() && is_delivered(explanation)).await;
     let stages: Vec<Stage> = done.timeline.iter().map(|step| step.stage).collect();
-    for stage in [Stage::Half, Stage::Verdict, Stage::Visible, Stage::Retry, Stage::Inbox, Stage::Delivery] {
+    for stage in [Stage::Half, Stage::Verdict, Stage::Visible, Stage::Inbox, Stage::Delivery] {
         assert!(stages.contains(&stage), "{stage:?}: {done:#?}");
     }
     let row = done.timeline.iter().find(|step| step.stage == Stage::Inbox).unwrap();

@@ -56,6 +56,7 @@ mod relay;
 mod relay_backlog;
 #[cfg(feature = "server-tests")]
 mod relay_trial;
+mod rolling_deployment;
 mod sea_orm_savepoints;
 mod security;
 mod sharded_producer;

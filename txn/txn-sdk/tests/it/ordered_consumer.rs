@@ -1,14 +1,15 @@
 //! A consumer that handles the messages of a key in the order of their commits, and what its failures do. The recipe in
 //! docs/how-to/rust/order.md shows pieces of this file.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use mq_admin::{Admin, GroupConsumers, InboxRepeatOutcome};
-use mq_client::{
-    ClientOptions, ConsumeAction, ConsumeFrom, Filter, Producer, PushConsumer, QueueOffset, ReceivedMessage, property,
-};
+use mq_client::{ClientOptions, Producer, QueueOffset, ReceivedMessage, property};
 use mq_embedded::TestBroker;
+use mq_protocol::body::PoppedMessageQuery;
 use mq_test_support::{equal, eventually};
 use mq_testkit::cluster::create_topics;
 use parking_lot::Mutex;
@@ -90,9 +91,22 @@ async fn messages_of_a_key_are_handled_in_commit_order() -> Result<()> {
 
     let name_servers = bank.broker.name_servers();
     let db = bank.db.clone();
+    let consumer = Consumer::builder(&name_servers).group("ledger").inbox(Inbox::new(db)).on("BALANCE_CHANGED", book);
+    Box::pin(consumer.run_until(bank.wait_for_ledger(&amounts))).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_without_a_key_wait_for_their_queue_in_a_consumer_in_order() -> Result<()> {
+    let bank = Bank::start().await?;
+    bank.send_to_one_queue(&[("", -50), ("", 1), ("b", 100)]).await?;
+
+    let name_servers = bank.broker.name_servers();
+    let db = bank.db.clone();
     let consumer =
         Consumer::builder(&name_servers).group("ledger").inbox(Inbox::new(db)).on("BALANCE_CHANGED", book).in_order();
-    Box::pin(consumer.run_until(bank.wait_for_ledger(&amounts))).await?;
+    // With a single handler, the oldest message comes first.
+    Box::pin(consumer.concurrency(1).run_until(bank.wait_for_ledger(&[100, -50, 1]))).await?;
     Ok(())
 }
 
@@ -106,7 +120,6 @@ async fn failing_message_blocks_only_its_own_key_until_it_succeeds() -> Result<(
     };
     Box::pin(consumer().run_until(bank.wait_for_ledger(&[10]))).await?;
 
-    // The next instance begins at the stuck message, and its inbox skips the one that has overtaken it.
     bank.send_to_one_queue(&[("b", 100)]).await?;
     Box::pin(consumer().run_until(bank.wait_for_ledger(&[10, 100, -50, 1]))).await?;
     Ok(())
@@ -127,8 +140,8 @@ async fn operators_see_a_stuck_key_until_it_succeeds() -> Result<()> {
 
     eventually("a stuck key", async || sample(&counters.samples(), "consumer_stuck_keys", None) == 1).await;
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
-    let (client, master) = admin.members("ledger").await?.pop_first().expect("a member");
-    let stuck = admin.running_info(&master, "ledger", &client).await?.stuck_keys.remove(0);
+    let stuck = eventually("its error", async || admin.stuck_keys("ledger").await.ok()?.pop()).await;
+    assert_ne!(admin.client().lag("ledger", "BALANCE_CHANGED").await?, 0);
     assert_eq!((&*stuck.key, &*stuck.queue.topic, stuck.offset), ("a", "BALANCE_CHANGED", QueueOffset(1)));
     assert_eq!(stuck.error, "the handler failed: cannot book the change: the account would be overdrawn");
 
@@ -153,41 +166,40 @@ async fn message_is_set_aside_for_an_operator_after_its_last_retry() -> Result<(
     let stop = CancellationToken::new();
     let running = tokio::spawn(consumer.run_until(stop.clone().cancelled_owned()));
 
-    bank.wait_for_ledger(&[10, 1]).await;
-    assert_eq!(sample(&counters.samples(), "consumer_failed_total", None), 2, "the delivery and one retry");
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     let dead = eventually("a dead letter", async || admin.newest_dead_letters("ledger", 1).await.ok()?.pop()).await;
     assert_eq!(dead.json::<i64>()?, -50);
+    assert_eq!(sample(&counters.samples(), "consumer_failed_total", None), 2, "the delivery and one retry");
 
     // As `mq admin message repeat` does.
     let original = async || admin.all_messages_by_key("BALANCE_CHANGED", &dead.message_id, 9).await.ok()?.pop();
     let original = eventually("the original message", original).await;
     let repeated = GroupConsumers::fetch(&admin, "ledger").await?.repeat(&original, "test").await;
     assert_eq!(repeated, InboxRepeatOutcome::Handled);
-    bank.wait_for_ledger(&[10, 1, -50]).await;
+    bank.wait_for_ledger(&[10, -50]).await;
 
     stop.cancel();
     Ok(running.await??)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn resent_dead_letter_is_handled_while_the_group_runs() -> Result<()> {
+async fn resent_dead_letter_is_handled_before_the_later_messages_of_its_key() -> Result<()> {
     let bank = Bank::start().await?;
-    bank.change_balance(&[10, -50, 100]).await?;
+    bank.change_balance(&[10, -50, 1]).await?;
     let consumer = Consumer::builder(bank.broker.name_servers())
         .group("ledger")
         .inbox(Inbox::new(bank.db.clone()))
         .on("BALANCE_CHANGED", book)
-        .in_order()
         .max_retries(0);
     let stop = CancellationToken::new();
     let running = tokio::spawn(consumer.run_until(stop.clone().cancelled_owned()));
 
-    bank.wait_for_ledger(&[10, 100]).await;
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     let dead = eventually("a dead letter", async || admin.newest_dead_letters("ledger", 1).await.ok()?.pop()).await;
+    bank.send_to_one_queue(&[("b", 100)]).await?;
+    bank.wait_for_ledger(&[10, 100]).await;
     Box::pin(admin.resend_one("ledger", &dead.offset_message_id)).await?;
-    bank.wait_for_ledger(&[10, 100, -50]).await;
+    bank.wait_for_ledger(&[10, 100, -50, 1]).await;
 
     stop.cancel();
     Ok(running.await??)
@@ -206,7 +218,7 @@ async fn only_the_bad_message_of_a_batch_becomes_a_dead_letter() -> Result<()> {
     bank.send_to_one_queue(&[("a", 10), ("a", 1), ("a", -50), ("a", 2), ("a", 3)]).await?;
     let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(Inbox::new(bank.db.clone()));
     let consumer = consumer.on_batch("BALANCE_CHANGED", book_all).max_batch(100);
-    Box::pin(consumer.in_order().max_retries(0).run_until(bank.wait_for_ledger(&[10, 1, 2, 3]))).await?;
+    Box::pin(consumer.max_retries(0).run_until(bank.wait_for_ledger(&[10, 1]))).await?;
 
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     eventually("one dead letter", async || {
@@ -214,47 +226,47 @@ async fn only_the_bad_message_of_a_batch_becomes_a_dead_letter() -> Result<()> {
         dead.len() == 1 && dead[0].body == "-50"
     })
     .await;
+    bank.wait_for_ledger(&[10, 1]).await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_deliveries_of_a_revoked_queue_do_not_begin() -> Result<()> {
+async fn slow_handler_keeps_its_messages_and_a_waiting_one_that_is_skipped_does_not_begin() -> Result<()> {
     let bank = Bank::start().await?;
     bank.send_to_one_queue(&[("a", 1), ("b", 2), ("c", 3), ("d", 4)]).await?;
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     let begun = Arc::new(Mutex::new(Vec::<ReceivedMessage>::new()));
-    let revoked = CancellationToken::new();
-    let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").inbox(Inbox::new(bank.db.clone()));
-    let consumer = consumer.with_state(Arc::new((begun.clone(), revoked.clone()))).on_batch(
+    let resumed = CancellationToken::new();
+    let consumer = Consumer::builder(bank.broker.name_servers()).group("ledger").at_least_once();
+    let consumer = consumer.with_state(Arc::new((begun.clone(), resumed.clone()))).on_batch(
         "BALANCE_CHANGED",
-        async |(begun, revoked), _, changes: Vec<Msg<i64>>| {
-            begun.lock().push(changes[0].message.clone());
-            revoked.cancelled().await;
+        async |(begun, resumed), changes: Vec<Msg<i64>>| {
+            begun.lock().extend(changes.into_iter().map(|change| change.message));
+            resumed.cancelled().await;
             anyhow::Ok(())
         },
     );
-    let rebalance = Box::pin(async {
-        let first = eventually("the first batch", async || begun.lock().first().cloned()).await;
-        let (client, master) = admin.members("ledger").await.unwrap().pop_first().unwrap();
-        // This member sorts first, so it gets the first queue.
-        let successor = PushConsumer::builder(bank.broker.name_servers())
-            .client_options(|options| options.instance = Some("!".to_owned()))
-            .group("ledger")
-            .consume_from(ConsumeFrom::First)
-            .subscribe("BALANCE_CHANGED", Filter::all())
-            .orderly(|_: Vec<ReceivedMessage>| std::future::ready(ConsumeAction::Ack));
-        let successor = successor.start().await.unwrap();
-        eventually("the queue is revoked", async || {
-            let info = admin.running_info(&master, "ledger", &client).await.unwrap();
-            info.mq_table.keys().all(|queue| queue.0 != *first.queue)
+    let operator = Box::pin(async {
+        let queue = eventually("the first batch", async || begun.lock().first().map(|it| it.queue.clone())).await;
+        let waiting = (0..4).find(|offset| begun.lock().iter().all(|it| it.queue_offset.0 != *offset)).unwrap();
+        admin.skip_message("ledger", &queue, QueueOffset(waiting)).await.unwrap();
+        let master = admin.masters().await.unwrap().remove(0);
+        let offset = begun.lock()[0].queue_offset.0;
+        let query =
+            PoppedMessageQuery { group: "ledger".into(), topic: queue.topic.clone(), queue_id: queue.queue_id, offset };
+        // The second renewal shows that the consumer has got the response to the first.
+        let mut ends = BTreeSet::new();
+        eventually("two renewals", async || {
+            ends.extend(admin.popped(&master, &query).await.unwrap().until);
+            ends.len() > 2
         })
         .await;
-        revoked.cancel();
-        eventually("the successor has the queue", async || successor.queues().contains(&*first.queue)).await;
-        assert_eq!(begun.lock().len(), 1);
-        successor.shut_down().await;
+        resumed.cancel();
+        eventually("no lag", async || equal(admin.client().lag("ledger", &queue.topic).await, Ok(0))).await;
+        assert!(begun.lock().iter().all(|message| message.queue_offset.0 != waiting));
     });
-    Ok(Box::pin(consumer.in_order().concurrency(1).max_batch(2).run_until(rebalance)).await?)
+    let consumer = consumer.concurrency(1).max_batch(2).invisible_time(Duration::from_secs(3));
+    Ok(Box::pin(consumer.run_until(operator)).await?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

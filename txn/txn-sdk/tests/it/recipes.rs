@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use mq_test_support::{eventually, matching};
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 use serde::{Deserialize, Serialize};
 use sqlx::{SqliteConnection, SqlitePool};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
-use txn_sdk::{Consumer, DeliveryResult, Inbox, Message, Msg, ReceivedMessage, Transaction, TxnProducer};
+use txn_sdk::{
+    Consumer, DeliveryResult, Inbox, Message, Msg, PermanentError, ReceivedMessage, RetryAfter, Transaction,
+    TxnProducer,
+};
 
 #[derive(Deserialize, Serialize)]
 struct OrderPaid {
@@ -100,4 +104,28 @@ async fn an_order_gets_one_packet_however_often_the_message_comes() -> anyhow::R
     assert_eq!(consumer.repeat(message).await, DeliveryResult::Done); // as `mq admin message repeat` does
     assert_eq!(packets(&db).await?, 2);
     Ok(())
+}
+
+fn check_response(status: u16, text: &str) -> anyhow::Result<u64> {
+    ensure!(status != 429, RetryAfter(Duration::from_secs(60)));
+    let amount: u64 = text.parse().context(PermanentError)?;
+    ensure!(amount > 0, "the amount is not known yet");
+    Ok(amount)
+}
+
+#[tokio::test]
+async fn error_of_a_handler_chooses_its_outcome() {
+    let consumer = Consumer::builder("no broker").group("charges").at_least_once();
+    let consumer = consumer.on("RESPONSES", async |response: Msg<(u16, String)>| {
+        check_response(response.body.0, &response.body.1).context("cannot charge the card").map(drop)
+    });
+    let deliver = async |status: u16, text: &str| {
+        consumer.deliver(ReceivedMessage::undelivered(Message::json("RESPONSES", &(status, text)))).await
+    };
+    assert_eq!(deliver(200, "7").await, DeliveryResult::Done);
+    assert_eq!(deliver(429, "").await, DeliveryResult::RetryAfter(Duration::from_secs(60)));
+    assert!(matches!(deliver(200, "0").await, DeliveryResult::RetryLater(_)));
+    assert!(
+        matches!(deliver(200, "seven").await, DeliveryResult::DeadLetter(error) if error.contains("invalid digit"))
+    );
 }
