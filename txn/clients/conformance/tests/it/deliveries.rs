@@ -65,7 +65,7 @@ test_rows!(pooled_connection_keeps_no_timeout_of_the_inbox:
     python_sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
     python_django_on_mysql(PYTHON_DJANGO, MySql),
 );
-on_postgres!(messages_behind_a_slow_handler_go_to_another_consumer);
+on_postgres!(messages_behind_a_slow_handler_go_to_another_consumer: rust(RUST, Postgres));
 on_postgres!(slow_topic_does_not_starve_a_quick_one);
 on_postgres!(message_that_kills_its_process_becomes_the_only_dead_letter);
 test_rows!(shard_that_is_down_does_not_slow_the_other:

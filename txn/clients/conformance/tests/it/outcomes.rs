@@ -21,7 +21,7 @@ use super::database::ServiceDatabase;
 use super::deployment::{CONSUMER_GROUP, Deployment, TOPIC};
 use super::on_postgres;
 
-const CONSUME: &str = "consume invisible=default";
+const CONSUME: &str = "consume invisible=default report=true";
 const ORDERS: usize = 100;
 const EVENTS: [&str; 2] = ["PAID", "REFUNDED"];
 /// The first intervals of the policy of [`set_exponential_retries`]. As many default intervals, or default invisible times,
@@ -32,12 +32,12 @@ const MANY_RETRIES: i32 = 10_000;
 /// Jitter changes an interval by at most 10 %.
 const SHORTEST_JITTER: f64 = 0.9;
 
-on_postgres!(refund_never_overtakes_its_payment);
-on_postgres!(failing_order_holds_only_its_key_and_is_retried_by_the_groups_policy);
-on_postgres!(retry_after_uses_no_attempt_and_a_permanent_error_holds_its_key_as_a_dead_letter);
-on_postgres!(handler_without_a_transaction_has_order_retries_and_the_idempotency_key_of_rust);
-on_postgres!(key_keeps_its_order_when_the_invisible_time_ends_in_a_handler);
-on_postgres!(messages_of_a_tag_wait_while_its_only_member_restarts);
+on_postgres!(refund_never_overtakes_its_payment: rust(RUST, Postgres));
+on_postgres!(failing_order_holds_only_its_key_and_is_retried_by_the_groups_policy: rust(RUST, Postgres));
+on_postgres!(retry_after_uses_no_attempt_and_a_permanent_error_holds_its_key_as_a_dead_letter: rust(RUST, Postgres));
+on_postgres!(handler_without_a_transaction_has_order_retries_and_the_idempotency_key_of_rust: rust(RUST, Postgres));
+on_postgres!(key_keeps_its_order_when_the_invisible_time_ends_in_a_handler: rust(RUST, Postgres));
+on_postgres!(messages_of_a_tag_wait_while_its_only_member_restarts: rust(RUST, Postgres));
 
 async fn refund_never_overtakes_its_payment(variant: Variant, kind: DatabaseKind) {
     let deployment = start(kind).await;
@@ -56,7 +56,7 @@ async fn failing_order_holds_only_its_key_and_is_retried_by_the_groups_policy(va
     let deployment = start(kind).await;
     let mut service = deployment.consumer(variant, CONSUME).await;
     Box::pin(assert_failure_holds_only_its_key(&deployment, &mut service)).await;
-    assert_eq!(events_of("failing", &effects(&deployment).await), ["PAID", "SHIPPED", "REFUNDED"]);
+    wait_for_events(&deployment, "failing", &["PAID", "SHIPPED", "REFUNDED"]).await;
     Box::pin(assert_each_call_uses_an_attempt(&deployment, &mut service)).await;
 }
 
@@ -140,7 +140,7 @@ async fn key_keeps_its_order_when_the_invisible_time_ends_in_a_handler(variant: 
     let queue_id = deployment.wait_for_message(TOPIC, "slow-PAID").await.queue.queue_id;
     let query = PoppedMessageQuery { group: CONSUMER_GROUP.into(), topic: TOPIC.into(), queue_id, offset: 0 };
     let master = deployment.admin.masters().await.unwrap().remove(0);
-    let mut service = deployment.consumer(variant, "consume invisible=1").await;
+    let mut service = deployment.consumer(variant, "consume invisible=1 report=true").await;
     assert_eq!(service.responses("slow-PAID", 1).await, ["stopped"]);
 
     // A consumer renews the invisible time unless its whole process pauses.
@@ -162,6 +162,9 @@ async fn messages_of_a_tag_wait_while_its_only_member_restarts(variant: Variant,
     let consume_refunds = format!("{CONSUME} tags=refunded");
     let _payments = deployment.consumer(variant, &format!("{CONSUME} tags=paid")).await;
     let mut refunds = deployment.consumer(variant, &consume_refunds).await;
+    // Rust's driver responds before its consumer has joined.
+    let members = async || deployment.admin.members(CONSUMER_GROUP).await.map(|members| members.len()).ok();
+    eventually("both members have joined", async || equal(members().await, Some(2))).await;
     let send =
         async |order: &str, name: &str, tag: &'static str| deployment.send(event(order, name, "count").tags(tag)).await;
     send("before", "PAID", "paid").await;

@@ -1,5 +1,6 @@
 //! The driver of the Rust SDK, which runs as a child process of the test. Like the other drivers, it publishes in transactions
-//! that the caller owns. Its consumer needs JSON bodies, and prints neither `handled` nor `duplicate`.
+//! that the caller owns. Its consumer never prints `duplicate`. It prints `handled` only with the option `report=true`, and
+//! before the commit.
 
 #![allow(clippy::print_stdout, reason = "a driver responds on stdout")]
 
@@ -8,11 +9,11 @@ use std::collections::{HashMap, HashSet};
 use std::env;
 use std::process::Command;
 use std::rc::Rc;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use mq_test_support::TIMEOUT;
 use mq_testkit::any_pool::Engine;
 use mq_testkit::database::DatabaseKind;
@@ -31,7 +32,10 @@ use tracing::{Instrument, Span};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use txn_sdk::{Consumer, Inbox, Message, Msg, Transaction, TxnProducer};
+use txn_sdk::{
+    Consumer, DeliveryMode, Inbox, Message, Msg, PermanentError, RawBody, RetryAfter, Subscription, Transaction,
+    TxnProducer,
+};
 
 use super::deployment::{Deployment, GROUP, TOPIC};
 
@@ -201,20 +205,37 @@ impl Driver {
     }
 
     fn consume(&self, group: &str, options: &CaseOptions<'_>) -> Result<()> {
+        let tag = options.get("tags").map(|tag| (*tag).to_owned());
+        let subscription = tag.as_ref().map_or_else(|| TOPIC.into(), |tag| Subscription::tags(TOPIC, [tag]));
+        let handlers = Arc::new(Handlers { tag, reports: options.get("report") == Some(&"true") });
+        let builder = Consumer::builder(&self.name_server).group(group);
+        if options.get("inbox") == Some(&"false") {
+            return self
+                .run(builder.at_least_once().with_state(handlers).on(subscription, Handlers::call_partner), options);
+        }
         let mut inbox = Inbox::new(self.database.clone());
         if let Some(seconds) = options.get("timeout") {
             inbox = inbox.handler_timeout(Duration::from_secs(seconds.parse()?));
         }
-        let consumer = Consumer::builder(&self.name_server).group(group).inbox(inbox);
-        let mut consumer = match options.get("batch") {
-            Some(size) => consumer.max_batch(size.parse()?).on_batch(TOPIC, handle_batch),
-            None => consumer.on(TOPIC, async |tx, delivery: Msg<u32>| handle(tx, delivery, 1).await),
+        let consumer = builder.inbox(inbox).with_state(handlers);
+        let consumer = match options.get("batch") {
+            Some(size) => consumer.max_batch(size.parse()?).on_batch(subscription, Handlers::add_effects),
+            None => {
+                consumer.on(subscription, async |handlers, tx, delivery| handlers.add_effects(tx, vec![delivery]).await)
+            }
         };
+        self.run(consumer, options)
+    }
+
+    fn run<M: DeliveryMode>(&self, mut consumer: Consumer<M, Arc<Handlers>>, options: &CaseOptions<'_>) -> Result<()> {
         if options.get("ordered") == Some(&"true") {
             consumer = consumer.in_order();
         }
         if let Some(handlers) = options.get("concurrency") {
             consumer = consumer.concurrency(handlers.parse()?);
+        }
+        if let Some(seconds) = options.get("invisible").filter(|seconds| **seconds != "default") {
+            consumer = consumer.invisible_time(Duration::from_secs(seconds.parse()?));
         }
         let shutdown = CancellationToken::new();
         let running = Box::pin(consumer.run_until(shutdown.clone().cancelled_owned()));
@@ -229,39 +250,67 @@ impl Driver {
     }
 }
 
-async fn handle_batch(tx: &mut Transaction<DatabaseConnection>, batch: Vec<Msg<u32>>) -> Result<()> {
-    let batch_size = batch.len();
-    for delivery in batch {
-        handle(tx, delivery, batch_size).await?;
-    }
-    Ok(())
+struct Handlers {
+    tag: Option<String>,
+    reports: bool,
 }
 
-async fn handle(tx: &mut Transaction<DatabaseConnection>, delivery: Msg<u32>, batch_size: usize) -> Result<()> {
-    static CONFLICT_RUNS: AtomicU32 = AtomicU32::new(0);
-    let key = delivery.body.to_string();
-    let is_allowed = RELEASED.borrow().contains(&key);
-    match delivery.message.property("test") {
-        Some("stop") => stop(&key).await,
-        Some("size") => println!("{key} size {batch_size}"),
-        Some("conflict") => {
-            if CONFLICT_RUNS.fetch_add(1, Ordering::Relaxed) == 2 {
-                stop(&key).await;
+impl Handlers {
+    /// The effect shows which handler ran.
+    fn effect(&self, delivery: &Msg<RawBody>) -> String {
+        let body = String::from_utf8_lossy(&delivery.body.0);
+        self.tag.as_ref().map_or_else(|| body.to_string(), |tag| format!("{body}-by-{tag}"))
+    }
+
+    async fn add_effects(&self, tx: &mut Transaction<DatabaseConnection>, batch: Vec<Msg<RawBody>>) -> Result<()> {
+        static CONFLICT_RUNS: AtomicU32 = AtomicU32::new(0);
+        for delivery in &batch {
+            let key = self.effect(delivery);
+            match delivery.message.property("test") {
+                Some("size") => println!("{key} size {}", batch.len()),
+                Some("conflict") => {
+                    if CONFLICT_RUNS.fetch_add(1, Ordering::Relaxed) == 2 {
+                        stop(&key).await;
+                    }
+                    tx.execute_unprepared("UPDATE balance SET amount = amount + 1").await?;
+                }
+                _ => self.call_partner(delivery.clone()).await?,
             }
-            tx.execute_unprepared("UPDATE balance SET amount = amount + 1").await?;
+            insert(tx, "effects", &key).await?;
+            if let Some(statement) = delivery.message.property("finally") {
+                let _ = tx.execute_unprepared(statement).await;
+            }
         }
-        Some("fail") if !is_allowed => {
-            println!("{key} failed");
-            bail!("the test has not allowed {key}");
+        Ok(())
+    }
+
+    async fn call_partner(&self, delivery: Msg<RawBody>) -> Result<()> {
+        let key = self.effect(&delivery);
+        let is_allowed = RELEASED.borrow().contains(&key);
+        match delivery.message.property("test") {
+            Some("stop") => stop(&key).await,
+            Some("count") => println!("{key} ran"),
+            Some("idempotency-key") => println!("{key} key {}", delivery.idempotency_key()),
+            Some("retry-after") => {
+                println!("{key} attempt {}", delivery.message.reconsume_times + 1);
+                ensure!(is_allowed, RetryAfter(Duration::from_secs(1)));
+            }
+            Some("permanent") if !is_allowed => {
+                println!("{key} failed");
+                return Err(anyhow!("the order is invalid").context(PermanentError));
+            }
+            Some("fail") if !is_allowed => {
+                println!("{key} failed");
+                bail!("the test has not allowed {key}");
+            }
+            Some("trace") => println!("{key} trace {}", Span::current().context().span().span_context().trace_id()),
+            _ => {}
         }
-        Some("trace") => println!("{key} trace {}", Span::current().context().span().span_context().trace_id()),
-        _ => {}
+        if self.reports {
+            println!("{key} handled");
+        }
+        Ok(())
     }
-    insert(tx, "effects", &key).await?;
-    if let Some(statement) = delivery.message.property("finally") {
-        let _ = tx.execute_unprepared(statement).await;
-    }
-    Ok(())
 }
 
 fn request_span(options: &CaseOptions<'_>) -> Span {

@@ -61,7 +61,8 @@ impl LedgerDatabase {
         self.execute(&format!("CREATE DATABASE {name}"))?;
         let server = self.url.rsplit_once('/').map_or("", |(server, _)| server);
         let tables = String::from_iter(txn_sdk::migrations::ALL.iter().map(|migration| migration.postgres));
-        let schema = format!("{tables}; CREATE TABLE effects (order_key TEXT)");
+        // The constraint makes a handler fail now and then.
+        let schema = format!("{tables}; CREATE TABLE effects (order_key TEXT CHECK (random() > 0.02), seq BIGSERIAL)");
         Self::start(DatabaseLocation::Url(&format!("{server}/{name}")), &schema)
     }
 
@@ -117,9 +118,9 @@ impl LedgerDatabase {
         self.rows("SELECT entry_id FROM effects ORDER BY seq")
     }
 
-    /// Returns the sorted ids that a driver's consumer has written.
+    /// Returns the ids that a driver's consumer has written, in that order.
     pub(super) fn driver_effects(&self) -> Result<Vec<i64>> {
-        self.rows("SELECT order_key::bigint FROM effects ORDER BY 1")
+        self.rows("SELECT order_key::bigint FROM effects ORDER BY seq")
     }
 
     pub(super) fn last_seq(&self, table: &str) -> Result<usize> {
@@ -161,8 +162,8 @@ impl LedgerDatabase {
         self.number("SELECT COUNT(*) FROM effects WHERE batch_size > 1")
     }
 
-    pub(super) fn retried_effects(&self) -> Result<usize> {
-        self.number("SELECT COUNT(*) FROM effects WHERE retries > 0")
+    pub(super) fn retried_effects(&self) -> Result<Vec<i64>> {
+        self.rows("SELECT entry_id FROM effects WHERE retries > 0")
     }
 
     fn number(&self, sql: &str) -> Result<usize> {

@@ -6,12 +6,14 @@ use std::process::Command as ProcessCommand;
 use std::slice;
 
 use anyhow::{Context, Result, ensure};
+use mq_admin::{DeadLetterAction, DeadLetterOutcome};
 use mq_lab::group::{connect, succeeded};
 use mq_lab::java;
-use mq_protocol::body::{self, ConsumerIds, TxnListQuery};
+use mq_protocol::body::{self, ConsumerIds, RetryPolicy, SubscriptionGroupConfig, TxnListQuery};
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
-use mq_protocol::header::{GetConsumerList, UnregisterClient};
+use mq_protocol::dead_letter::DeadLetterFilter;
+use mq_protocol::header::GetConsumerList;
 use mq_test_support::{TIMEOUT, try_eventually_blocking, workspace};
 use mq_testkit::child::LoggedChild;
 use mq_testkit::multi_broker::{MultiBrokerCluster, MultiBrokerOptions};
@@ -19,6 +21,7 @@ use mq_testkit::process::{START_TIMEOUT, is_ready_in};
 use mq_testkit::scaling::{self, BROKER_A};
 
 use super::database::{DatabaseLocation, LedgerDatabase, wait_for_writer};
+use super::inboxes::DriverConsumer;
 use super::outbox::{self, OutboxServices};
 use super::service::{self, CONSUMER_GROUP, HALF_MESSAGE_GROUP, OUTAGE, POISONED_ENTRY, PublishMode, ServiceRole};
 use super::{TOPIC, timers, topic};
@@ -44,6 +47,9 @@ pub(super) enum Fault {
     KillRelay,
     /// All brokers are down for a minute, while the outbox's writers continue.
     BrokerOutage,
+    /// Starts consumers in Java, Go and Python.
+    AddDriverConsumers,
+    KillDriverConsumer,
     KillSdkConsumer,
     KillJavaConsumer,
     KillMaster(&'static str),
@@ -69,6 +75,7 @@ pub(super) struct Deployment {
     writers: Vec<ServiceProcess>,
     pub(super) outbox: Option<OutboxServices>,
     sdk_consumers: Vec<ServiceProcess>,
+    pub(super) driver_consumers: Vec<DriverConsumer>,
     java_consumer: ServiceProcess,
     pub(super) cluster: MultiBrokerCluster,
     /// The brokers that are not removed.
@@ -91,6 +98,7 @@ impl Deployment {
         options.settings.extend(QUICK_CHECKS.lines().map(String::from));
         let cluster = MultiBrokerCluster::start(options)?;
         scaling::put_topic(&cluster, TOPIC, FIRST_QUEUES)?;
+        put_group(&cluster, CONSUMER_GROUP)?;
         let directory = cluster.directory();
 
         let mut java = java::client(directory);
@@ -115,6 +123,7 @@ impl Deployment {
             writers,
             outbox: None,
             sdk_consumers,
+            driver_consumers: Vec::new(),
             java_consumer,
             cluster,
             brokers: vec![BROKER_A],
@@ -154,6 +163,14 @@ impl Deployment {
             Fault::KillDriver => outbox?.kill_driver(&self.cluster, shards),
             Fault::KillRelay => outbox?.kill_leading_relay(),
             Fault::BrokerOutage => outbox?.interrupt_brokers(&mut self.cluster, &self.brokers, shards),
+            Fault::AddDriverConsumers => {
+                self.driver_consumers = DriverConsumer::start_all(&self.cluster, &self.database)?;
+                Ok(())
+            }
+            Fault::KillDriverConsumer => {
+                self.driver_consumers.rotate_left(1);
+                self.driver_consumers[0].kill(&self.cluster)
+            }
             Fault::KillSdkConsumer => self.kill_sdk_consumer(),
             Fault::KillJavaConsumer => {
                 wait_for_growth("Java consumes", || Ok(self.java_consumer.log.metadata()?.len()))?;
@@ -185,6 +202,7 @@ impl Deployment {
         }
         wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
         self.consumer_database.server().stop()?;
+        let earlier: HashSet<_> = self.database.entries()?.iter().map(|entry| entry.id).collect();
         retry("the poisoned entry is committed", || {
             while !self.database.has_entry(POISONED_ENTRY)? {
                 mq_bench::block_on(service::write_poisoned_booking(&self.cluster, self.database.url()))?;
@@ -194,7 +212,25 @@ impl Deployment {
         std::thread::sleep(OUTAGE);
         self.consumer_database.server().resume()?;
         // The consumers have to recover by themselves, before a later fault restarts them.
-        self.wait_for_dead_letters().map(drop)
+        self.wait_for_dead_letters()?;
+        // Under a backlog a retry waits for its turn, so an outage could cost retries without making a dead letter.
+        let mut retried = self.consumer_database.retried_effects()?;
+        retried.retain(|id| !earlier.contains(id) && !service::fails_once(*id));
+        ensure!(retried.is_empty(), "the outage has used retries of the entries {retried:?}");
+        self.dismiss_dead_letters()
+    }
+
+    /// The poisoned entry holds its account until then.
+    fn dismiss_dead_letters(&self) -> Result<()> {
+        retry("the dead letters are dismissed", || {
+            self.cluster.with_admin(async |admin| {
+                let mut letters = Box::pin(admin.dead_letters(CONSUMER_GROUP, DeadLetterFilter::default())).await?;
+                while !letters.is_done() {
+                    Box::pin(letters.change_next(DeadLetterAction::Dismiss, &mut DeadLetterOutcome::default())).await?;
+                }
+                Ok(())
+            })
+        })
     }
 
     /// Waits until the SDK's consumers have a dead letter, and returns the entry ids of all. A redelivery can repeat one.
@@ -208,25 +244,17 @@ impl Deployment {
         })
     }
 
-    /// Kills a consumer and unregisters it, because its queue locks would otherwise last for 60 s.
     fn kill_sdk_consumer(&mut self) -> Result<()> {
         self.sdk_consumers.rotate_left(1);
-        let client_id = self.wait_for_membership(&self.sdk_consumers[0])?;
+        self.wait_for_membership(&self.sdk_consumers[0])?;
         wait_for_growth("the SDK consumes", || self.consumer_database.last_seq("effects"))?;
         self.sdk_consumers[0].kill()?;
-        let consumer_group = Some(CONSUMER_GROUP.into());
-        let header = UnregisterClient { client_id: client_id.into(), producer_group: None, consumer_group };
-        let unregister = Command::request_with(request::UNREGISTER_CLIENT, &header);
-        retry("the consumer is unregistered", || {
-            self.brokers.iter().try_for_each(|name| self.call_master(name, unregister.clone()).map(drop))
-        })?;
         self.sdk_consumers[0].restart()
     }
 
-    /// Returns the consumer's client id.
-    fn wait_for_membership(&self, consumer: &ServiceProcess) -> Result<String> {
+    fn wait_for_membership(&self, consumer: &ServiceProcess) -> Result<()> {
         let process_id = consumer.child.id().context("the consumer does not run")?;
-        retry("the consumer is a member of its group", || self.client_id(process_id))
+        retry("the consumer is a member of its group", || self.client_id(process_id)).map(drop)
     }
 
     fn client_id(&self, process_id: u32) -> Result<String> {
@@ -272,6 +300,13 @@ impl Deployment {
         }
         Ok(deliveries)
     }
+}
+
+/// Creates a consumer group whose retries take no hours.
+pub(super) fn put_group(cluster: &MultiBrokerCluster, name: &str) -> Result<()> {
+    let group_retry_policy = RetryPolicy::json_of_intervals(&[service::RETRY_DELAY]);
+    let group = SubscriptionGroupConfig { group_name: name.into(), group_retry_policy, ..Default::default() };
+    retry("the group is created", || cluster.with_admin(async |admin| Box::pin(admin.put_group(&group)).await))
 }
 
 pub(super) fn retry<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {

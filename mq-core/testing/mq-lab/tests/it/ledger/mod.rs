@@ -31,8 +31,8 @@ use mq_testkit::scaling::{BROKER_A, BROKER_B, REPLICAS};
 use comparison::{DifferenceCounts, compare};
 use database::DatabaseLocation;
 use deployment::Fault::{
-    AddBroker, AddOutbox, AddQueues, BrokerOutage, DatabaseOutage, KillDriver, KillJavaConsumer, KillMaster, KillRelay,
-    KillSdkConsumer, KillWriter,
+    AddBroker, AddDriverConsumers, AddOutbox, AddQueues, BrokerOutage, DatabaseOutage, KillDriver, KillDriverConsumer,
+    KillJavaConsumer, KillMaster, KillRelay, KillSdkConsumer, KillWriter, RemoveBroker,
 };
 use deployment::{Deployment, FIRST_QUEUES, Fault};
 use service::{POISONED_ENTRY, PublishMode};
@@ -75,6 +75,20 @@ mod long {
     }
 
     #[test]
+    #[ignore = "needs PostgreSQL and the services in other languages, and is slow"]
+    fn effects_match_rows_for_default_consumers_in_four_languages() {
+        let kills = [KillDriverConsumer, KillDriverConsumer, KillDriverConsumer, KillSdkConsumer];
+        // Restarted processes know the added broker. The outage comes last, because its dead letter would block the drain.
+        let faults = [
+            &[AddDriverConsumers, KillMaster(BROKER_A), AddQueues, AddBroker(BROKER_B), KillWriter, KillJavaConsumer][..],
+            &kills,
+            &[KillSdkConsumer, RemoveBroker { name: BROKER_A, successor: BROKER_B }, KillWriter, DatabaseOutage],
+        ];
+        let options = MultiBrokerOptions { settings: vec!["drainTimerHorizonMs=10000".into()], ..open_group() };
+        run(DatabaseKind::Postgres, options, 1_500, &faults.concat()).unwrap();
+    }
+
+    #[test]
     #[ignore = "needs PostgreSQL, and is slow"]
     fn effects_match_rows_when_a_shard_is_killed() {
         shards::run();
@@ -112,8 +126,9 @@ fn run(kind: DatabaseKind, brokers: MultiBrokerOptions, transactions: usize, fau
         faults.len(),
     );
     assert_eq!(deployment.wait_for_dead_letters()?, HashSet::from([POISONED_ENTRY]), "the dead letters on {report}");
-    // Under a backlog a retry waits for its turn, so an outage could cost retries without making a dead letter.
-    assert_eq!(deployment.consumer_database.retried_effects()?, 0, "good messages have used up retries on {report}");
+    for consumer in &deployment.driver_consumers {
+        consumer.wait_for_effects(&deployment.database).unwrap();
+    }
     assert!([sdk, java, topic] == [DifferenceCounts::default(); 3], "the effects do not match the rows on {report}");
     println!("{report}");
     if let Some(outbox) = &deployment.outbox {

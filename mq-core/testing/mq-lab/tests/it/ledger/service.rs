@@ -42,8 +42,8 @@ pub(super) const POISONED_ENTRY: i64 = 0;
 const CONSUMER_CONNECTIONS: u32 = 21;
 const POOL_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RETRIES: u32 = 1;
-/// An ordered consumer of the SDK waits this long after a failure.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The interval of each group's retries.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// An outage of this length outlasts all attempts of a message, even if each one waits for the pool's timeout.
 pub(super) const OUTAGE: Duration = POOL_TIMEOUT.saturating_add(RETRY_DELAY).saturating_mul(MAX_RETRIES + 1);
 const OPTIONS_VARIABLE: &str = "LEDGER_SERVICE";
@@ -132,14 +132,20 @@ async fn consume(name_servers: &str, database_url: &str) -> Result<()> {
     options.acquire_timeout(POOL_TIMEOUT).max_connections(CONSUMER_CONNECTIONS);
     let database = Box::pin(Database::connect(options)).await?;
     let consumer = Consumer::builder(name_servers).group(CONSUMER_GROUP).inbox(Inbox::new(database));
-    let consumer = consumer.on_batch(TOPIC, insert_effects).in_order().max_retries(MAX_RETRIES);
+    let consumer = consumer.on_batch(TOPIC, insert_effects).max_retries(MAX_RETRIES);
     println!("{READY}");
     Ok(Box::pin(consumer.run_until(pending())).await?)
+}
+
+/// Returns true if the handler fails at the first attempt of this entry.
+pub(super) fn fails_once(entry_id: i64) -> bool {
+    entry_id.rem_euclid(100) == 1
 }
 
 /// Each entry has its own statement, so a batch that fails has written effects that must be rolled back.
 async fn insert_effects(tx: &mut Transaction<DatabaseConnection>, entries: Vec<Msg<i64>>) -> Result<()> {
     for entry in &entries {
+        anyhow::ensure!(!fails_once(entry.body) || entry.message.reconsume_times > 0, "a planned failure");
         let values = format!("{}, {}, {}", entry.body, entries.len(), entry.message.reconsume_times);
         tx.execute_unprepared(&format!("INSERT INTO effects (entry_id, batch_size, retries) VALUES ({values})"))
             .await?;
