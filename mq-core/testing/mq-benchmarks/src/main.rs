@@ -5,6 +5,7 @@ mod cluster;
 mod cold;
 mod expiry;
 mod inbox;
+mod keys;
 mod languages;
 mod multi_broker;
 mod scenarios;
@@ -27,6 +28,8 @@ enum Benchmark {
     TxnService(txn::service::TxnServiceBenchOptions),
     /// Measures how fast the SDK's consumer drains a backlog into each database, and how soon a commit has its effect.
     Inbox(inbox::InboxBenchOptions),
+    /// Measures what order by key costs a consumer, also while a million messages wait behind one key.
+    Keys(keys::KeysBenchOptions),
     /// Measures what an inbox row costs to store and to delete, and a consumer's rate while rows expire.
     Expiry(expiry::ExpiryBenchOptions),
     /// Runs the consumer that `inbox` and `expiry` measure.
@@ -48,6 +51,7 @@ fn main() -> Result<()> {
         Benchmark::Txn(options) => txn::compare(&options),
         Benchmark::TxnService(options) => txn::service::run(&options),
         Benchmark::Inbox(options) => inbox::compare(&options),
+        Benchmark::Keys(options) => keys::compare(&options),
         Benchmark::Expiry(options) => expiry::compare(&options),
         Benchmark::InboxService(options) => inbox::service::run(&options),
         Benchmark::Languages(options) => languages::compare(&options),

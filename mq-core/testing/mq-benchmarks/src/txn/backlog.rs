@@ -1,5 +1,6 @@
 //! Writes a backlog, and measures how fast a consumer of the SDK drains it.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -15,14 +16,14 @@ pub(crate) const QUEUES: usize = 4;
 /// Concurrent sends share a sync, so the backlog is written quickly.
 const CONCURRENT_SENDS: usize = 256;
 
-/// Sends the numbers below `count`, spread over `keys` order keys if there are any.
+/// Sends the numbers below `count`, spread over the order keys if there are any.
 ///
 /// Plain sends are faster than transactions. They have the key where the broker puts it when it publishes in commit order.
 pub(crate) async fn fill_topic(
     name_servers: &str,
     topic: &'static str,
     count: usize,
-    keys: Option<usize>,
+    keys: Option<Range<usize>>,
 ) -> Result<()> {
     let admin = Admin::new(ClientOptions::new(name_servers))?;
     admin.create_topic(topic, TopicSettings::with_queues(QUEUES as u32)).await?;
@@ -30,7 +31,7 @@ pub(crate) async fn fill_topic(
     let queues = producer.queues(topic).await?;
     ensure!(queues.len() == QUEUES, "{topic} has {} queues instead of {QUEUES}", queues.len());
     let sends = (0..count).map(|number| {
-        let key = keys.map(|keys| number % keys);
+        let key = keys.as_ref().map(|keys| keys.start + number % keys.len());
         let mut message = Message::json(topic, &number);
         if let Some(key) = key {
             message = message.property(property::SHARDING_KEY, key.to_string());

@@ -6,7 +6,6 @@ pub(super) mod case;
 pub(super) mod database;
 pub(super) mod deployment;
 pub(super) mod measurement;
-mod ordered_consumer;
 pub(super) mod pacer;
 pub(crate) mod service;
 mod table;
@@ -61,9 +60,6 @@ pub(crate) async fn compare(options: &TxnBenchOptions) -> Result<()> {
     let rows: Vec<_> = tables.flat_map(|table| table.rows()).collect();
     let cases = rows.iter().flat_map(ComparisonRow::cases).collect();
     let runs = measurement::measure_all(&cases, options).await?;
-    let mut measurements: Vec<_> = rows.iter().map(|row| row.measurement(&runs, options)).collect();
-    if options.includes(TxnTable::CommitOrder) {
-        measurements.push(Box::pin(ordered_consumer::measure(options)).await?);
-    }
+    let measurements: Vec<_> = rows.iter().map(|row| row.measurement(&runs, options)).collect();
     print_table(&measurements)
 }

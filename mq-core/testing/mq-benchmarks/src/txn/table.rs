@@ -24,7 +24,7 @@ pub(super) enum TxnTable {
     Outbox,
     /// Throughput, latency and CPU time beside a polled outbox, and beside the Java client on Apache's broker.
     Alternatives,
-    /// Transactions in commit order beside unordered ones, and the ordered consumer.
+    /// Transactions in commit order beside unordered ones.
     CommitOrder,
 }
 

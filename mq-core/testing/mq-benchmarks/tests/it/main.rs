@@ -29,7 +29,14 @@ fn run_bench(line: &str) -> String {
 #[ignore = "needs PostgreSQL, and is slow"]
 fn commit_order_is_measured() {
     let table = run_bench("txn --only commit-order --runs 1 --seconds 2 --workers 4");
-    assert_eq!(table.matches(" beside ").count(), 3, "{table}");
+    assert_eq!(table.matches(" beside ").count(), 2, "{table}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL, and is slow"]
+fn order_by_key_is_measured() {
+    let table = run_bench("keys --runs 1 --messages 500 --waiting 2000");
+    assert_eq!(table.matches(" beside ").count(), 4, "{table}");
 }
 
 #[test]
