@@ -125,7 +125,16 @@ mod tests {
 
     fn progress(queue_id: u32, committed: u64, end: u64) -> QueueProgress {
         let (committed, end) = (QueueOffset(committed), QueueOffset(end));
-        QueueProgress { queue: queue(queue_id), end, committed, in_flight: 0, popped: 0, delayed: 0, consumed_at: None }
+        QueueProgress {
+            queue: queue(queue_id),
+            end,
+            committed,
+            oldest: committed,
+            in_flight: 0,
+            popped: 0,
+            delayed: 0,
+            consumed_at: None,
+        }
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub struct QueueProgress {
     pub end: QueueOffset,
     /// The offset that the group committed.
     pub committed: QueueOffset,
+    /// The oldest message that it has not finished. A scheduler moves `committed` past such messages.
+    pub oldest: QueueOffset,
     /// The number of messages that the group got and has not finished yet.
     pub in_flight: u64,
     /// The part of `in_flight` that lies before `committed`, because a pop moves the offset at once.
@@ -131,6 +133,7 @@ impl Admin {
                 queue: queue.0,
                 end: QueueOffset(offsets.broker_offset),
                 committed: QueueOffset(offsets.consumer_offset),
+                oldest: QueueOffset(offsets.oldest.unwrap_or(u64::MAX).min(offsets.consumer_offset)),
                 in_flight: offsets.in_flight(),
                 popped: offsets.popped,
                 delayed: offsets.delayed,
@@ -147,7 +150,7 @@ impl Admin {
         progress: &GroupProgress,
     ) -> Result<BTreeMap<MessageQueue, UnixMillis>, ClientError> {
         let queues = progress.queues.iter().filter(|it| progress.lite_parent.as_ref() != Some(&it.queue.topic));
-        let behind: BTreeSet<&MessageQueue> = queues.filter(|it| it.committed < it.end).map(|it| &it.queue).collect();
+        let behind: BTreeSet<&MessageQueue> = queues.filter(|it| it.oldest < it.end).map(|it| &it.queue).collect();
         let mut since = BTreeMap::new();
         for topic in behind.iter().map(|queue| queue.topic.as_str()).collect::<BTreeSet<_>>() {
             let header = header::ConsumeTimeSpan { topic: topic.into(), group: group.into() };
@@ -382,7 +385,7 @@ impl Admin {
     }
 
     /// Plans the skip of one message, for [`Admin::reset_queue`]. Fails unless it is the oldest message of its queue that
-    /// the group has not consumed, because the earlier ones would be skipped too.
+    /// the group has not consumed, because the earlier ones would be skipped too. A scheduler can skip any unfinished one.
     pub async fn plan_skip(
         &self,
         group: &str,
@@ -394,10 +397,12 @@ impl Admin {
         let Some(found) = progress.queues.iter().find(|row| row.queue == queue) else {
             return Err(ClientError::Invalid(format!("group {group} does not read {location}")));
         };
-        if found.committed != offset || found.committed >= found.end {
+        // The broker rejects a finished message.
+        let is_scheduled = (found.oldest..found.committed).contains(&offset);
+        if !is_scheduled && (found.committed != offset || found.committed >= found.end) {
             return Err(ClientError::Invalid(format!(
                 "only a group's next message can be skipped: {group} is at offset {} of {location}, and its lag is {}",
-                found.committed,
+                found.oldest,
                 found.lag()
             )));
         }

@@ -87,6 +87,7 @@ mod tests {
                 queue: MessageQueue { topic: "t".into(), broker_name: "b".into(), queue_id: 0 },
                 end: QueueOffset(3),
                 committed: QueueOffset(committed),
+                oldest: QueueOffset(committed),
                 in_flight,
                 popped,
                 delayed: 0,

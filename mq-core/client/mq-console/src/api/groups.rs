@@ -157,7 +157,7 @@ pub(crate) async fn details(
         broker: of.queue.broker_name.clone(),
         queue: of.queue.queue_id,
         next: of.end.0,
-        committed: of.committed.0,
+        committed: of.oldest.0,
         lag: of.lag(),
         in_flight: of.in_flight,
         consumed_at: of.consumed_at.map(|at| at.0),

@@ -45,6 +45,9 @@ pub struct QueueConsumeProgress {
     pub delayed: u64,
     /// Store time of the last consumed message, or 0 if there is none.
     pub last_timestamp: i64,
+    /// The oldest message that a scheduler has read and not finished. Apache's broker does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oldest: Option<u64>,
     /// Messages before `consumer_offset` that are popped and not acknowledged. Apache's broker does not report them.
     #[serde(skip_serializing_if = "is_zero")]
     pub popped: u64,

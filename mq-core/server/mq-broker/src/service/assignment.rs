@@ -126,8 +126,8 @@ pub(super) fn mixed_group_warning(metadata: &MetadataTables, clients: &Clients, 
     })?;
     is_mixed.then(|| {
         format!(
-            "group [{group}] has members that pull and members that pop, as gRPC clients do, so it gets messages \
-             twice; use one kind of client in a group"
+            "group [{group}] has members that pull and members that pop, so our libraries wait and Apache's clients get \
+             messages twice; outside a rolling deployment, use one kind of client in a group"
         )
     })
 }

@@ -253,7 +253,13 @@ fn clone_group(broker: &Broker, header: CloneGroupOffset) -> CompletionResult<()
 
 fn clone_topic(broker: &Broker, source: &str, target: &str, topic: &str) -> Result<(), BrokerError> {
     if broker.lite_binding(source, topic).is_none() && broker.lite_binding(target, topic).is_none() {
-        return broker.redirect(target, topic, &broker.metadata.offsets.queue_offsets(source, topic));
+        let mut offsets = broker.metadata.offsets.queue_offsets(source, topic);
+        // The target has no scheduler that would know the unfinished messages before these offsets.
+        for (queue, offset) in &mut offsets {
+            *offset =
+                broker.scheduled_progress(source, topic, *queue).oldest.map_or(*offset, |oldest| oldest.min(*offset));
+        }
+        return broker.redirect(target, topic, &offsets);
     }
     // Both groups must be bound to this lite topic parent, because queue offsets cannot be converted to positions in
     // lite topics, or back.

@@ -146,6 +146,7 @@ fn group_info(
             consumer_offset: row.consumed,
             delayed: 0,
             last_timestamp: 0,
+            oldest: None,
             popped: 0,
             pull_offset: row.consumed,
         }),

@@ -155,6 +155,7 @@ fn group_in_topic(broker: &Broker, group: &str, topic: &TopicConfig, queues: u32
             consumer_offset: backlog.next.0,
             delayed: backlog.delayed,
             last_timestamp: time_before(&broker.log, name, id, backlog.next)?.unwrap_or(0),
+            oldest: broker.scheduled_progress(group, name, id).oldest.map(|offset| offset.0),
             popped: backlog.popped,
             pull_offset: broker.delivered_offset(group, name, id, backlog.next).0,
         };
@@ -171,6 +172,7 @@ fn group_in_lite_topics(broker: &Broker, group: &str) -> Option<ConsumeStats> {
         consumer_offset: backlog.consumed,
         delayed: 0,
         last_timestamp: 0,
+        oldest: None,
         popped: 0,
         pull_offset: backlog.consumed + backlog.in_flight,
     };
@@ -185,6 +187,7 @@ fn time_span(broker: &Broker, group: &str, topic: &str, queue: u32) -> Result<Lo
     let id = QueueId(queue);
     let bounds = broker.log.queue_bounds(topic, id)?;
     let consumed = broker.metadata.offsets.get(group, topic, id).unwrap_or(QueueOffset::ZERO);
+    let consumed = broker.scheduled_progress(group, topic, id).oldest.map_or(consumed, |oldest| oldest.min(consumed));
     let read = |offset: Option<u64>| -> Result<LogRead<Option<i64>>, ReadError> {
         let Some(offset) = offset.map(QueueOffset).filter(|offset| (bounds.min..bounds.max).contains(offset)) else {
             return Ok(LogRead::Local(None));

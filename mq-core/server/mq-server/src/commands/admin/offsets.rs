@@ -124,7 +124,7 @@ async fn clone(admin: &Admin, from: &str, to: &str, topic: Option<&str>, apply: 
             continue;
         }
         let committed = admin.client().committed(to, &queue.queue).await?;
-        resets.push(QueueOffsetReset { queue: queue.queue, from: committed, to: queue.committed });
+        resets.push(QueueOffsetReset { queue: queue.queue, from: committed, to: queue.oldest });
     }
     if resets.is_empty() {
         ensure_group_exists(admin, from).await?;
