@@ -35,10 +35,11 @@ pub(super) async fn step(
     let change = if !is_pulled {
         let is_back = is_moved && !has_pull_retries(broker, group) && subscription.has_read_retries(broker, &state);
         is_back.then_some(Change::HandOver(HandOver::None))
-    } else if !is_moved || scheduler.len() > 0 {
+    } else if !is_moved || scheduler.len() > 0 || !subscription.has_read_retries(broker, &state) {
         ((is_ordered || is_abandoned) && scheduler.in_flight() == 0).then_some(Change::HandOver(HandOver::Moving))
     } else {
-        (state.is_published() && !(is_ordered && has_pull_retries(broker, group))).then_some(Change::Close)
+        // A group holds no lock while its retry queue passes to another member.
+        (state.is_published() && !has_pull_retries(broker, group)).then_some(Change::Close)
     };
     let Some(change) = change else { return Ok(false) };
     if change == Change::Close {
@@ -58,11 +59,11 @@ fn has_pull_retries(broker: &Broker, group: &str) -> bool {
     })
 }
 
-/// Moves the first entries, or else makes entries of the next messages in the overflow queues.
+/// Moves the first entries, or else makes entries of the next messages in the retry and overflow queues.
 async fn move_next(broker: &Arc<Broker>, subscription: &Arc<ScheduledSubscription>) -> Result<bool, BrokerError> {
     let entries = first_entries(broker, subscription.lock().scheduler.entries(None));
     if entries.is_empty() {
-        let has_read = Intake::of_overflows(broker, subscription).read_more().await?;
+        let has_read = Intake::of_copies(broker, subscription).read_more().await?;
         let mut state = subscription.lock();
         let is_moved = !has_read && state.scheduler.len() == 0 && state.scheduler.keys_without_entries() == 0;
         if is_moved {

@@ -22,12 +22,13 @@ use tracing::warn;
 use crate::broker::Broker;
 use crate::broker::dead_letters::{RangeRead, consumed_topic};
 use crate::delivery::pop::GroupQueue;
+use crate::delivery::scheduler::HandOver;
 use crate::error::BrokerError;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The search for retries that pops have left behind visits every subscription, so it runs in fewer rounds.
 const ROUNDS_PER_SEARCH_FOR_PULLS: u64 = 5;
-/// Limit of the retries that one round moves from one queue.
+/// Limit of the retries that are moved at a time.
 const MAX_MOVED_MESSAGES: usize = 2048;
 const NO_TOPIC_ERROR: &str = "the retry names no topic that the group could pop";
 
@@ -41,7 +42,7 @@ async fn move_forever(broker: &Arc<Broker>) {
         sleep(INTERVAL).await;
         let with_pulls = round.is_multiple_of(ROUNDS_PER_SEARCH_FOR_PULLS);
         for source in broker.run_blocking(move |broker| stranded_queues(broker, with_pulls)).await {
-            if let Err(error) = move_batch(broker, &source).await
+            if let Err(error) = move_queue(broker, &source).await
                 && let Some(suppressed) = THROTTLE.count()
             {
                 warn!(%error, topic = %source.topic, suppressed, "retries wait in a topic that their group does not read");
@@ -55,7 +56,13 @@ fn stranded_queues(broker: &Broker, with_pulls: bool) -> Vec<GroupQueue> {
     let mut topics = Vec::new();
     for group in broker.peers.recent_pops.groups(&broker.peers.held.pops) {
         let retries = topic::retry_topic(&group);
-        if !broker.pulls_retries(&group) && !broker.metadata.is_retry_topic_of_other_group(&retries, &group) {
+        // A scheduler that is moving its messages there must not get the first ones back before it has moved the last.
+        let is_moving =
+            broker.schedulers.of_group(&group).iter().any(|it| it.lock().scheduler.hand_over() == HandOver::Moving);
+        if !is_moving
+            && !broker.pulls_retries(&group)
+            && !broker.metadata.is_retry_topic_of_other_group(&retries, &group)
+        {
             topics.push((group, retries));
         }
     }
@@ -100,7 +107,15 @@ fn position(broker: &Broker, source: &GroupQueue) -> QueueOffset {
     pops.position(source, offsets).unwrap_or_default()
 }
 
-async fn move_batch(broker: &Arc<Broker>, source: &GroupQueue) -> Result<(), BrokerError> {
+/// Moves all retries that the queue has now, so that a key's messages are not divided between two topics for long.
+async fn move_queue(broker: &Arc<Broker>, source: &GroupQueue) -> Result<(), BrokerError> {
+    let end = broker.log.queue_bounds(&source.topic, source.queue_id)?.max;
+    while move_batch(broker, source).await?.is_some_and(|next| next < end) {}
+    Ok(())
+}
+
+/// Returns the offset of the next retry. `None`: the queue has no more.
+async fn move_batch(broker: &Arc<Broker>, source: &GroupQueue) -> Result<Option<QueueOffset>, BrokerError> {
     broker.replication.check_replicas()?;
     broker.metadata.offsets.admit(&source.group, &source.topic, source.queue_id)?;
     let bounds = broker.log.queue_bounds(&source.topic, source.queue_id)?;
@@ -124,7 +139,7 @@ async fn move_batch(broker: &Arc<Broker>, source: &GroupQueue) -> Result<(), Bro
     broker.log.wait_for_commit(appending.await?).await?;
     let shared = source.clone();
     broker.run_blocking(move |broker| advance(broker, &shared, next)).await;
-    Ok(())
+    Ok(Some(next).filter(|next| (from.plus(1)..bounds.max).contains(next)))
 }
 
 fn advance(broker: &Broker, source: &GroupQueue, next: QueueOffset) {

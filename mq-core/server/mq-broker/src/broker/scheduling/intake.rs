@@ -37,7 +37,7 @@ const GUARANTEED_ENTRIES: usize = 10_000;
 pub(crate) struct Intake<'i> {
     pub(crate) broker: &'i Arc<Broker>,
     pub(crate) subscription: &'i ScheduledSubscription,
-    /// `None`: it reads only overflow queues, whose messages have matched a filter before.
+    /// `None`: it reads only copies, whose messages have matched a filter before.
     pub(crate) filters: Option<&'i MemberFilters>,
     /// False if the group has opted out of order by key.
     pub(crate) obeys_keys: bool,
@@ -78,11 +78,8 @@ impl ScheduledSubscription {
             };
             (from < end && is_open).then_some((source, from))
         };
-        let is_read = |source: &Source| match state.scheduler.hand_over() {
-            HandOver::None => true,
-            HandOver::Moving => source.is_overflow(),
-            HandOver::Moved => source.kind != PopTopicKind::Normal,
-        };
+        let is_read =
+            |source: &Source| source.kind != PopTopicKind::Normal || state.scheduler.hand_over() == HandOver::None;
         self.sources(broker).filter(is_read).filter_map(unread).collect()
     }
 
@@ -98,7 +95,7 @@ impl ScheduledSubscription {
 
 impl<'i> Intake<'i> {
     /// Returns the intake of a scheduler that is moving its messages to members that pull.
-    pub(crate) fn of_overflows(broker: &'i Arc<Broker>, subscription: &'i ScheduledSubscription) -> Self {
+    pub(crate) fn of_copies(broker: &'i Arc<Broker>, subscription: &'i ScheduledSubscription) -> Self {
         Self { broker, subscription, filters: None, obeys_keys: true, is_orderly: false }
     }
 
