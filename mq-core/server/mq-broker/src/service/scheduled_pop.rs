@@ -12,9 +12,7 @@ use mq_protocol::topic;
 
 use super::pop_scan::{self, PopResult, PopStatus};
 use super::{PopReceipt, ReceivedMessage};
-use crate::broker::scheduling::{
-    EntryMessage, Intake, MemberFilters, ReadMessages, ScheduledSubscription, SubscriptionState,
-};
+use crate::broker::scheduling::{EntryMessage, Intake, MemberFilters, ReadMessages, ScheduledSubscription};
 use crate::broker::{Broker, QueueReader};
 use crate::delivery::pop::GroupQueue;
 use crate::delivery::scheduler::{Change, Entry, EntryId, HandOver, Place, Span, State, Wanted};
@@ -113,6 +111,14 @@ pub(super) struct ScheduledPop<'p> {
     pub(super) takes_keys: bool,
 }
 
+/// What a receive could take so far.
+#[derive(Clone, Copy, Default)]
+struct Found {
+    runs: usize,
+    /// At least this many.
+    messages: usize,
+}
+
 enum Step {
     Done(Box<PopResult>),
     /// These messages are on disk or in the archive.
@@ -131,14 +137,11 @@ impl ScheduledPop<'_> {
         let obeys_keys = ConsumeOrder::of(&group) != Some(ConsumeOrder::None);
         let intake = Intake { broker, subscription, filters: Some(&filters), obeys_keys, is_orderly: request.order };
         let mut failure = None;
-        let mut chosen_before = 0;
+        let mut found = Found::default();
         for _ in 0..MAX_READS {
-            // Reading further ahead than needed would copy the backlog of a busy key.
-            let chosen = self.choose(&subscription.lock(), &filters).len();
-            if chosen == options.max_messages || (chosen > 0 && chosen == chosen_before) {
+            if self.has_enough(&filters, &mut found) {
                 break;
             }
-            chosen_before = chosen;
             match intake.read_more().await {
                 Ok(true) => tokio::task::consume_budget().await,
                 Ok(false) => break,
@@ -184,23 +187,31 @@ impl ScheduledPop<'_> {
         Ok(())
     }
 
-    fn choose(&self, state: &SubscriptionState, filters: &MemberFilters) -> Vec<EntryId> {
-        // The move may have begun after this receive.
-        if state.scheduler.hand_over() == HandOver::Moving {
-            return Vec::new();
-        }
-        state.scheduler.choose(Wanted {
-            messages: self.options.max_messages,
-            takes_runs: self.request.key_order == KeyOrderSupport::Runs,
-            takes_keys: self.takes_keys,
-            takes_tag: &|code| filters.takes_tag(code),
-        })
+    /// Returns true if the receive is full, or the last read has added nothing to it. More would copy a busy key's backlog.
+    fn has_enough(&self, filters: &MemberFilters, found: &mut Found) -> bool {
+        let scheduler = &self.subscription.lock().scheduler;
+        let takes_tag = |code| filters.takes_tag(code);
+        let wanted = self.wanted(&takes_tag);
+        let (before, runs) = (*found, scheduler.count_ready(wanted));
+        // Only choosing tells how long the runs are, and it takes long.
+        let has_new_runs = before.runs > 0 && runs > before.runs;
+        let messages = if has_new_runs { before.messages + runs - before.runs } else { scheduler.choose(wanted).len() };
+        *found = Found { runs, messages };
+        messages >= wanted.messages || (messages > 0 && messages == before.messages)
+    }
+
+    fn wanted<'w>(&self, takes_tag: &'w dyn Fn(i64) -> bool) -> Wanted<'w> {
+        let takes_runs = self.request.key_order == KeyOrderSupport::Runs;
+        Wanted { messages: self.options.max_messages, takes_runs, takes_keys: self.takes_keys, takes_tag }
     }
 
     fn deliver(&self, filters: &MemberFilters, messages: &mut ReadMessages) -> Result<Step, BrokerError> {
         let Self { broker, subscription, request, options, .. } = *self;
         let mut state = subscription.lock();
-        let ids = self.choose(&state, filters);
+        // The move may have begun after this receive.
+        let is_moving = state.scheduler.hand_over() == HandOver::Moving;
+        let ids =
+            if is_moving { Vec::new() } else { state.scheduler.choose(self.wanted(&|code| filters.takes_tag(code))) };
         let chosen: Vec<(EntryId, &Entry)> =
             ids.iter().filter_map(|id| Some((*id, state.scheduler.get(*id)?))).collect();
         let missing = messages.read_in_memory(broker, subscription, chosen.iter().map(|(_, entry)| entry.place));

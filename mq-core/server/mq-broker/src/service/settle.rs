@@ -77,6 +77,8 @@ impl Service {
     ) -> PendingResult<'_, Vec<SettleResult>> {
         let operation = match settlement {
             Settlement::Ack => Operation::Ack,
+            // A scheduler only notes these, and a member's acknowledgements must not wait behind their rejection.
+            _ if !receipts.is_empty() && receipts.iter().all(is_scheduled) => Operation::Ack,
             Settlement::ChangeVisibility(_) | Settlement::Failure { .. } | Settlement::RetryByPolicy { .. } => {
                 Operation::ChangeInvisibleTime
             }

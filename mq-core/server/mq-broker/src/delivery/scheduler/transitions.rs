@@ -60,15 +60,27 @@ impl Scheduler {
             && (wanted.takes_tag)(class.tags_code)
     }
 
+    /// Counts the runs that a member could get, without visiting them.
+    pub(crate) fn count_ready(&self, wanted: Wanted<'_>) -> usize {
+        self.offered(wanted).map(|firsts| firsts.len()).sum()
+    }
+
+    /// Returns the first entries of the runs, for each class that the member takes.
+    fn offered(&self, wanted: Wanted<'_>) -> impl Iterator<Item = impl ExactSizeIterator<Item = &EntryId>> {
+        let mut has_suspect = false;
+        let classes = self.index.ready.iter().filter(move |(class, _)| self.offers(**class, wanted));
+        classes.take(wanted.messages).map(move |(class, ids)| {
+            let is_limited = wanted.takes_runs && class.is_suspect;
+            let limit =
+                if is_limited { usize::from(!std::mem::replace(&mut has_suspect, true)) } else { wanted.messages };
+            ids.iter().take(limit)
+        })
+    }
+
     /// Returns the entries for a member, oldest first. Those of one key follow each other.
     pub(crate) fn choose(&self, wanted: Wanted<'_>) -> Vec<EntryId> {
-        let classes = self.index.ready.iter().filter(|(class, _)| self.offers(**class, wanted)).take(wanted.messages);
-        let mut firsts: Vec<EntryId> = classes.flat_map(|(_, ids)| ids.iter().take(wanted.messages).copied()).collect();
+        let mut firsts: Vec<EntryId> = self.offered(wanted).flatten().copied().collect();
         firsts.sort_unstable();
-        let mut has_suspect = false;
-        firsts.retain(|id| {
-            !(wanted.takes_runs && self.entries[id].is_suspect() && std::mem::replace(&mut has_suspect, true))
-        });
         let mut bytes = 0;
         let fits = |id: &EntryId| {
             let has_room = bytes < MAX_POP_BYTES;
@@ -84,7 +96,8 @@ impl Scheduler {
             let entry = &self.entries[id];
             entry.state == State::Queued && entry.failed_attempts == 0 && (wanted.takes_tag)(entry.tags_code)
         };
-        let later = if wanted.takes_runs && is_fresh(&first) { self.later_of_key(first) } else { &[] };
+        let later = if wanted.takes_runs { self.later_of_key(first) } else { &[] };
+        let later = if !later.is_empty() && is_fresh(&first) { later } else { &[] };
         std::iter::once(first).chain(later.iter().copied().take_while(is_fresh))
     }
 
