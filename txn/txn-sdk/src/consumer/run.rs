@@ -263,7 +263,9 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
                 options.order_by_key = true;
                 let invisible_time =
                     if is_crash_test() { CRASH_TEST_INVISIBLE_TIME } else { self.options.invisible_time };
-                options.scheduled = Some(ScheduledOptions { invisible_time, batch: max_batch });
+                let capacity = (self.options.concurrency + batch_handlers) * max_batch;
+                options.scheduled =
+                    Some(ScheduledOptions { invisible_time, batch: max_batch, capacity, max_postponed: postponed });
                 options.commit_interval = self.options.offset_commit_interval;
             });
         let handler = DeliveryForwarder(hand_over);

@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow};
 use mq_admin::{Admin, GroupConsumers, InboxRepeatOutcome};
 use mq_client::{ClientOptions, Producer, QueueOffset, ReceivedMessage, property};
 use mq_embedded::TestBroker;
-use mq_protocol::body::PoppedMessageQuery;
+use mq_protocol::body::{PoppedMessageQuery, SubscriptionGroupConfig};
 use mq_test_support::{equal, eventually};
 use mq_testkit::cluster::create_topics;
 use parking_lot::Mutex;
@@ -142,6 +142,16 @@ async fn operators_see_a_stuck_key_until_it_succeeds() -> Result<()> {
     let admin = Admin::new(ClientOptions::new(bank.broker.name_servers()))?;
     let stuck = eventually("its error", async || admin.stuck_keys("ledger").await.ok()?.pop()).await;
     assert_ne!(admin.client().lag("ledger", "BALANCE_CHANGED").await?, 0);
+    // A group that takes over the offsets must not skip the stuck message.
+    admin.put_group(&SubscriptionGroupConfig { group_name: "successor".into(), ..Default::default() }).await?;
+    eventually("the offset is copied", async || {
+        admin.clone_offsets("ledger", "successor", Some("BALANCE_CHANGED")).await.unwrap();
+        equal(admin.client().committed("successor", &stuck.queue).await, Ok(Some(stuck.offset)))
+    })
+    .await;
+    let progress = admin.progress("ledger", None).await?;
+    assert_eq!(progress.queues.iter().find(|row| row.queue == stuck.queue).map(|row| row.oldest), Some(stuck.offset));
+    assert!(admin.waiting_since("ledger", &progress).await?.contains_key(&stuck.queue));
     assert_eq!((&*stuck.key, &*stuck.queue.topic, stuck.offset), ("a", "BALANCE_CHANGED", QueueOffset(1)));
     assert_eq!(stuck.error, "the handler failed: cannot book the change: the account would be overdrawn");
 
@@ -249,6 +259,7 @@ async fn slow_handler_keeps_its_messages_and_a_waiting_one_that_is_skipped_does_
     let operator = Box::pin(async {
         let queue = eventually("the first batch", async || begun.lock().first().map(|it| it.queue.clone())).await;
         let waiting = (0..4).find(|offset| begun.lock().iter().all(|it| it.queue_offset.0 != *offset)).unwrap();
+        admin.plan_skip("ledger", (*queue).clone(), QueueOffset(waiting)).await.unwrap();
         admin.skip_message("ledger", &queue, QueueOffset(waiting)).await.unwrap();
         let master = admin.masters().await.unwrap().remove(0);
         let offset = begun.lock()[0].queue_offset.0;

@@ -76,6 +76,28 @@ async fn stuck_push_consumer(broker: &TestBroker) -> PushConsumerBuilder {
 #[tokio::test]
 async fn failed_push_consumer_ends_its_run() -> Result<()> {
     let broker = TestBroker::start().await?;
+    let _logger = panic_at("a key is stuck");
+    let running = Box::pin(stuck_push_consumer(&broker).await.run_until(pending()));
+    assert_panicked("a key's delivery task", timeout(TIMEOUT, running).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn failed_push_consumer_leaves_its_group_while_its_handle_lives() -> Result<()> {
+    let broker = TestBroker::start().await?;
+    let _logger = panic_at("a key is stuck");
+    let consumer = stuck_push_consumer(&broker).await.start().await?;
+    let admin = Admin::new(ClientOptions::new(broker.name_servers()))?;
+    let left = eventually("no member", async || admin.members("texts").await.is_ok_and(|members| members.is_empty()));
+    timeout(BEFORE_EXPIRY, left).await?;
+    assert!(consumer.queues().is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn failed_consumer_ends_its_run() -> Result<()> {
+    let broker = TestBroker::start().await?;
+    send(&broker, &[("PAID", 1)]).await;
     let _logger = panic_at("the broker schedules");
     let consumer = Consumer::builder(broker.name_servers()).group("texts").at_least_once();
     let consumer = consumer.on("ORDERS", async move |_: Msg<u32>| Ok(()));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use mq_protocol::ByteString;
-use mq_protocol::body::MessageQueue;
+use mq_protocol::body::{MessageQueue, SCHEDULED_DELIVERY};
 use mq_protocol::ids::QueueOffset;
 use tokio::time::Instant;
 
@@ -118,7 +118,11 @@ impl PushConsumerInner {
     /// Returns the group's members from the first broker that responds, because every broker knows all of them.
     async fn members(&self, route: &Route) -> Result<Vec<String>, ClientError> {
         let mut failed = None;
-        for address in route.addresses() {
+        // A broker from which this member receives may leave it out.
+        let lists_it = |address: &&ByteString| {
+            self.options.scheduled.is_none() || self.inner().has_capability(address, SCHEDULED_DELIVERY) != Some(true)
+        };
+        for address in route.addresses().filter(lists_it) {
             match self.inner().members(address, &self.name).await {
                 Ok(members) => return Ok(members),
                 Err(error) => failed = Some(error),

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::lease::Lease;
-use self::window::ReceiveWindow;
+use self::window::{Load, ReceiveWindow};
 use super::builder::PushOptions;
 use super::push_consumer::PushConsumerInner;
 use crate::route::Route;
@@ -34,6 +34,10 @@ pub struct ScheduledOptions {
     pub invisible_time: Duration,
     /// Number of messages of one key that the handler gets at once.
     pub batch: usize,
+    /// Number of messages that the handlers can work on at once. The consumer receives more only while they finish quickly.
+    pub capacity: usize,
+    /// So many postponed messages do not count against `capacity`, so that the outage of one shard stops no other.
+    pub max_postponed: usize,
 }
 
 /// A topic at one broker.
@@ -56,7 +60,11 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn new(options: &PushOptions) -> Self {
-        let window = ReceiveWindow::new(options.concurrency.max(1), options.flow.bytes, Instant::now());
+        let (capacity, max_postponed) = options.scheduled.map_or((1, 0), |it| (it.capacity.max(1), it.max_postponed));
+        let window = ReceiveWindow::new(
+            Load { runs: capacity, postponed: max_postponed, bytes: options.flow.bytes },
+            Instant::now(),
+        );
         Self { open: Mutex::default(), window: Mutex::new(window), window_changed: Notify::new() }
     }
 

@@ -75,7 +75,7 @@ impl Receiver {
         self.empty_receives = if count == 0 { self.empty_receives.saturating_add(1) } else { 0 };
         if count > 0 {
             self.consumer.stats.pulled(&self.source.queue.topic, count, began.elapsed());
-            self.dispatch(runs, messages);
+            self.dispatch(runs, messages, began);
         }
         if count < room {
             let waited = closed.run_until_cancelled(self.consumer.inner().await_message(&self.source, &self.request));
@@ -99,9 +99,10 @@ impl Receiver {
         }
     }
 
-    fn dispatch(&self, runs: ReceivedRuns, messages: Vec<ReceivedMessage>) {
+    /// The broker's invisible time began after `sent_at`, and maybe long before its response arrived.
+    fn dispatch(&self, runs: ReceivedRuns, messages: Vec<ReceivedMessage>, sent_at: Instant) {
         let lengths: Vec<usize> = runs.receipts.iter().map(Vec::len).collect();
-        let until = Instant::now() + self.source.options.invisible_time;
+        let until = sent_at + self.source.options.invisible_time;
         let lease = Arc::new(Lease::new(runs.receipts.into_iter().flatten(), until));
         self.settler.renew(&lease);
         let (mut messages, mut first) = (messages.into_iter(), 0);

@@ -39,7 +39,8 @@ impl Run {
         messages: Vec<ReceivedMessage>,
     ) -> Self {
         let is_rationed = consumer.mode == ConsumeMode::Orderly && messages[0].reconsume_times > 0;
-        let load = Load { runs: usize::from(!is_rationed), bytes: messages.iter().map(ReceivedMessage::memory).sum() };
+        let bytes = messages.iter().map(ReceivedMessage::memory).sum();
+        let load = Load { runs: usize::from(!is_rationed), postponed: 0, bytes };
         consumer.sources.window.lock().add(load);
         Self { consumer, settler, lease, next, messages, is_rationed, load }
     }
@@ -48,11 +49,20 @@ impl Run {
         let mut is_retry = false;
         while !self.messages.is_empty() {
             let size = self.consumer.wanted_batch(&self.messages[..max_batch.clamp(1, self.messages.len())]);
-            let Some(action) = self.attempt(size, is_retry).await else { return };
+            let Some(action) = self.attempt(size, is_retry).await else {
+                // The window does not count it, so it would come back at once.
+                if self.is_rationed {
+                    self.settle(1, DeliveryOutcome::Later { delay: millis(self.consumer.options.orderly_pause) });
+                }
+                return;
+            };
             let done = action.done(size);
             self.settle(done, DeliveryOutcome::Done);
             self.consumer.sources.window.lock().record_finished(done, Instant::now());
             is_retry = matches!(action, ConsumeAction::Postpone { .. });
+            if is_retry {
+                self.set_load(Load { runs: 0, postponed: 1, ..self.load });
+            }
             if let Some(outcome) = self.failure(action) {
                 return self.settle(1, outcome);
             }
@@ -63,12 +73,14 @@ impl Run {
     async fn attempt(&self, size: usize, is_retry: bool) -> Option<ConsumeAction> {
         let consumer = &self.consumer;
         let turn = async {
-            // The messages keep their place in the window, so the consumer soon stops receiving.
             if is_retry {
                 sleep(POSTPONE_DELAY).await;
             }
-            let ration = if self.is_rationed { Some(consumer.retry_permits.acquire().await) } else { None };
-            Some((ration, timeout(MAX_WAIT, consumer.permits.acquire()).await.ok()?))
+            let permits = async {
+                let ration = if self.is_rationed { Some(consumer.retry_permits.acquire().await) } else { None };
+                (ration, consumer.permits.acquire().await)
+            };
+            timeout(MAX_WAIT, permits).await.ok()
         };
         let _permits = consumer.stop.run_until_cancelled(turn).await??;
         let ownership =
@@ -95,6 +107,15 @@ impl Run {
         }
     }
 
+    fn set_load(&mut self, load: Load) {
+        let mut window = self.consumer.sources.window.lock();
+        window.remove(std::mem::replace(&mut self.load, load));
+        window.add(load);
+        if window.room(Instant::now()) > 0 {
+            self.consumer.sources.window_changed.notify_waiters();
+        }
+    }
+
     fn settle(&mut self, count: usize, outcome: DeliveryOutcome) {
         if count > 0 {
             self.settler.settle(&self.lease, self.next..self.next + count, outcome);
@@ -107,10 +128,6 @@ impl Run {
 impl Drop for Run {
     fn drop(&mut self) {
         self.settle(self.messages.len(), DeliveryOutcome::Returned);
-        let mut window = self.consumer.sources.window.lock();
-        window.remove(self.load);
-        if window.room(Instant::now()) > 0 {
-            self.consumer.sources.window_changed.notify_waiters();
-        }
+        self.set_load(Load::default());
     }
 }

@@ -1,6 +1,6 @@
 //! Reports the outcomes of a source's messages, and renews their leases.
 //!
-//! It has one request in flight, which takes whatever has come up during the one before. So outcomes arrive in their order,
+//! It has one request in flight, which takes whatever has come up since the one before. So outcomes arrive in their order,
 //! and each uses the receipt of the last renewal.
 
 use std::collections::VecDeque;
@@ -12,12 +12,14 @@ use std::time::Duration;
 use mq_protocol::body::{DeliveryOutcome, MAX_RECEIPTS, SettleRequest, SettleResponse, SettleStep};
 use mq_protocol::codes::response;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::{Lease, Source, millis};
 use crate::consumer::push_consumer::PushConsumerInner;
 use crate::error::ClientError;
 
+/// The shortest time between two reports, because each costs the broker a sync. A lone outcome does not wait.
+const REPORT_INTERVAL: Duration = Duration::from_millis(10);
 const FAILURE_BACKOFF: Duration = Duration::from_millis(200);
 /// How long an outcome is repeated. An acknowledgement still counts after its lease, unless another member has the message.
 const MAX_REPORT_TIME: Duration = Duration::from_secs(120);
@@ -87,9 +89,14 @@ impl Settler {
                     Task::Renew(lease) => self.leases.push(lease),
                 }
             }
+            let next_report = Instant::now() + REPORT_INTERVAL;
+            let has_reported = !self.pending.is_empty();
             while !self.pending.is_empty() {
                 let settlements = self.take_request();
                 self.report(&settlements).await;
+            }
+            if has_reported {
+                self.consumer.stop.run_until_cancelled(sleep_until(next_report)).await;
             }
         }
     }

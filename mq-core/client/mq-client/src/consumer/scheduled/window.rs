@@ -13,8 +13,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 const MAX_AHEAD: usize = 4 * MAX_RECEIPTS;
 
 pub(super) struct ReceiveWindow {
-    concurrency: usize,
-    max_bytes: usize,
+    limits: Load,
     held: Load,
     period_start: Instant,
     /// The messages that were finished in this period, and in the one before.
@@ -25,21 +24,25 @@ pub(super) struct ReceiveWindow {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Load {
     pub(super) runs: usize,
+    /// Further runs, which wait for the end of an outage.
+    pub(super) postponed: usize,
     pub(super) bytes: usize,
 }
 
 impl ReceiveWindow {
-    pub(super) fn new(concurrency: usize, max_bytes: usize, now: Instant) -> Self {
-        Self { concurrency, max_bytes, held: Load::default(), period_start: now, finished: [0; 2] }
+    pub(super) fn new(limits: Load, now: Instant) -> Self {
+        Self { limits, held: Load::default(), period_start: now, finished: [0; 2] }
     }
 
     pub(super) fn add(&mut self, load: Load) {
         self.held.runs += load.runs;
+        self.held.postponed += load.postponed;
         self.held.bytes += load.bytes;
     }
 
     pub(super) fn remove(&mut self, load: Load) {
         self.held.runs -= load.runs;
+        self.held.postponed -= load.postponed;
         self.held.bytes -= load.bytes;
     }
 
@@ -52,8 +55,9 @@ impl ReceiveWindow {
     pub(super) fn room(&mut self, now: Instant) -> usize {
         self.advance(now);
         let ahead = self.finished[0].max(self.finished[1]).min(MAX_AHEAD);
-        let room = (self.concurrency + ahead).saturating_sub(self.held.runs);
-        if room < ahead / 2 || self.held.bytes >= self.max_bytes { 0 } else { room.min(MAX_RECEIPTS) }
+        let held = self.held.runs + self.held.postponed.saturating_sub(self.limits.postponed);
+        let room = (self.limits.runs + ahead).saturating_sub(held);
+        if room < ahead / 2 || self.held.bytes >= self.limits.bytes { 0 } else { room.min(MAX_RECEIPTS) }
     }
 
     fn advance(&mut self, now: Instant) {
@@ -86,10 +90,20 @@ mod tests {
             ("the limit of bytes", 1, 1000, 100, 0, 0),
         ] {
             let start = Instant::now();
-            let mut window = ReceiveWindow::new(20, 1000, start);
-            window.add(Load { runs, bytes });
+            let mut window = ReceiveWindow::new(Load { runs: 20, postponed: 0, bytes: 1000 }, start);
+            window.add(Load { runs, postponed: 0, bytes });
             window.record_finished(finished, start);
             assert_eq!(window.room(start + Duration::from_millis(ms_later)), room, "{case}");
         }
+    }
+
+    #[test]
+    fn postponed_runs_take_the_room_of_others_only_beyond_their_limit() {
+        let now = Instant::now();
+        let mut window = ReceiveWindow::new(Load { runs: 20, postponed: 100, bytes: 1000 }, now);
+        window.add(Load { postponed: 100, ..Load::default() });
+        assert_eq!(window.room(now), 20);
+        window.add(Load { postponed: 15, ..Load::default() });
+        assert_eq!(window.room(now), 5);
     }
 }

@@ -59,7 +59,7 @@ impl LedgerDatabase {
     /// Creates a database on the same PostgreSQL server, with the tables of a driver's consumer.
     pub(super) fn create_for_driver(&self, name: &str) -> Result<Self> {
         self.execute(&format!("CREATE DATABASE {name}"))?;
-        let server = self.url.rsplit_once('/').map_or("", |(server, _)| server);
+        let server = self.tcp_url().rsplit_once('/').map_or("", |(server, _)| server);
         let tables = String::from_iter(txn_sdk::migrations::ALL.iter().map(|migration| migration.postgres));
         // The constraint makes a handler fail now and then.
         let schema = format!("{tables}; CREATE TABLE effects (order_key TEXT CHECK (random() > 0.02), seq BIGSERIAL)");
