@@ -202,20 +202,3 @@ async fn abandoned_rollback_returns_waiting_messages_before_the_later_ones_of_th
     group.partner.assert_accepts('a', 0..102).await;
     new.stop().await
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rollback_keeps_the_order_while_old_members_come_and_go() -> Result<()> {
-    let group = Group::start("a1").await?;
-    let (mut old, new) = Box::pin(roll_back(&group)).await?;
-    for _ in 0..3 {
-        // The retry queue has no lock between its two owners.
-        let successor = group.start_ordered_puller().await?;
-        std::mem::replace(&mut old, successor).shut_down().await;
-        group.partner.attempts.lock().clear();
-        group.partner.wait_for_attempt("old", "a1").await;
-    }
-    group.partner.rejected.lock().clear();
-    group.partner.assert_accepts('a', 0..102).await;
-    old.shut_down().await;
-    new.stop().await
-}

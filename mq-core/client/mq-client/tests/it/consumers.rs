@@ -82,6 +82,35 @@ async fn retry_with_another_tag_becomes_a_dead_letter_without_its_handler() {
 }
 
 #[tokio::test]
+async fn pulled_message_uses_no_retry_for_a_delay_and_can_become_a_dead_letter_at_once() {
+    let cluster = Cluster::start().await;
+    let producer = cluster.producer().await;
+    let topic = cluster.topic("outcomes", &producer).await;
+    producer.send(Message::new(topic.clone(), "invalid")).await.expect("stored");
+    for is_orderly in [false, true] {
+        let (group, seen) = (unique("g"), HandlerLog::default());
+        let log = seen.clone();
+        let handler = move |batch: Vec<ReceivedMessage>| {
+            if body(&batch[0]) != "invalid" {
+                return std::future::ready(ConsumeAction::Ack);
+            }
+            log.add(batch[0].reconsume_times.to_string());
+            std::future::ready(match log.all().len() {
+                1 => ConsumeAction::DelayAt { index: 0, delay: Duration::from_millis(10) },
+                _ => ConsumeAction::DeadLetterAt { index: 0, error: "it is invalid".into() },
+            })
+        };
+        let builder = member(&cluster, &group, &topic, Filter::all());
+        let builder = if is_orderly { builder.orderly(handler) } else { builder.concurrent(handler) };
+        let consumer = builder.start().await.expect("valid");
+        let dead = format!("%DLQ%{group}");
+        eventually("the dead letter", async || cluster.bodies(&dead).await == ["invalid"]).await;
+        assert_eq!(seen.all(), ["0", "0"]);
+        consumer.shut_down().await;
+    }
+}
+
+#[tokio::test]
 async fn members_share_the_queues_and_take_over_from_one_that_leaves() {
     let cluster = Cluster::start().await;
     let producer = cluster.producer().await;

@@ -135,11 +135,11 @@ async fn filters_beyond_tags_are_rejected_before_the_consumer_starts() {
     broker.stop().await.unwrap();
 }
 
-fn queue(broker_name: &str, topic: &str, queue_id: u32) -> MessageQueue {
+pub(crate) fn queue(broker_name: &str, topic: &str, queue_id: u32) -> MessageQueue {
     MessageQueue { topic: topic.into(), broker_name: broker_name.into(), queue_id }
 }
 
-async fn lock(client: &mut Client, code: i32, owner: &str, queues: &[MessageQueue]) -> Command {
+pub(crate) async fn lock(client: &mut Client, code: i32, owner: &str, queues: &[MessageQueue]) -> Command {
     let batch = LockBatchRequestBody {
         client_id: owner.into(),
         consumer_group: "g".into(),
@@ -149,7 +149,7 @@ async fn lock(client: &mut Client, code: i32, owner: &str, queues: &[MessageQueu
     client.call(Command::request(code).with_body(body::to_json(&batch))).await
 }
 
-async fn locked(client: &mut Client, owner: &str, queues: &[MessageQueue]) -> Vec<u32> {
+pub(crate) async fn locked(client: &mut Client, owner: &str, queues: &[MessageQueue]) -> Vec<u32> {
     let response = lock(client, request::LOCK_BATCH_MQ, owner, queues).await;
     assert_eq!(response.code, response::SUCCESS, "{:?}", response.remark);
     let granted = body::from_json::<LockedQueues>("locks", &response.body).unwrap().locked;

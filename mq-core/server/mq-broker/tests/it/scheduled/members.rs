@@ -1,9 +1,12 @@
 //! Which member gets a message: old and new ones, those with other tags, and those that pull.
 
+use mq_protocol::codes::request;
 use mq_test_support::TIMEOUT;
 
 use super::*;
-use crate::harness::PullBuilder;
+use crate::clients::{lock, locked, queue};
+use crate::group::call_ok;
+use crate::harness::{PullBuilder, commit_offset};
 
 #[tokio::test]
 async fn member_that_does_not_ask_for_order_gets_one_message_of_a_key_at_a_time() {
@@ -132,4 +135,23 @@ async fn group_that_begins_to_pull_stops_its_pops_and_gets_their_unfinished_mess
         retries.extend(pulled.iter().map(|stored| String::from_utf8_lossy(&stored.message.body).into_owned()));
     }
     assert_eq!(retries, backlog('a', 0..100));
+}
+
+#[tokio::test]
+async fn topic_is_not_locked_before_the_handed_over_messages_are_finished_even_if_nobody_has_them() {
+    let (_env, _broker, member, mut client) = start().await;
+    member.send("a0").await;
+    member.fail(&member.expect(&["a0"]).await[0]).await;
+    client.heartbeat("puller", &[], &[("g", "T", "*")]).await;
+    let (retries, topic) = ([queue("broker-a", "%RETRY%g", 0)], [queue("broker-a", "T", 0)]);
+    assert_eq!(locked(&mut client, "puller", &retries).await, [0]);
+    eventually("the message is handed over", async || equal(client.max_offset("%RETRY%g", 0).await, 1)).await;
+
+    lock(&mut client, request::UNLOCK_BATCH_MQ, "puller", &retries).await;
+    // The broker looks ten times a second.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert!(locked(&mut client, "puller", &topic).await.is_empty());
+
+    call_ok(&mut client, commit_offset("g", "%RETRY%g", 0, 1)).await;
+    eventually("the topic is locked", async || equal(locked(&mut client, "puller", &topic).await, [0])).await;
 }
