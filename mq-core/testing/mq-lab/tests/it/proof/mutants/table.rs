@@ -294,7 +294,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )]).near(FaultPoint::Received),
     mutant("PartlyKnownBatchIsNew", &[edit(INBOX, "if !all_are_new", "CODE && !(MUTANT && inserted != 0)")]),
     mutant("PartialInsertKept", &[edit(INBOX, "if inserted > 0", "CODE && !MUTANT")]),
-    mutant("FailedKeyContinues", &[edit(CONSUMER, "if self.options.is_ordered", "CODE && !MUTANT")]),
+    mutant("FailedKeyContinues", &[edit(CONSUMER, "self.have_one_key(&messages[index], batch[0])", "CODE && !MUTANT")]),
     mutant("SecondHalfFirst", &[edit(
         CONSUMER,
         "parts.push_front(second_half);",
