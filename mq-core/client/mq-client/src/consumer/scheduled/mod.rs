@@ -98,10 +98,11 @@ impl PushConsumerInner {
 
     /// Opens and closes the sources of a topic. Returns false if one waits for the end of this member's pulls.
     pub(super) fn update_sources(self: &Arc<Self>, route: &Route) -> bool {
+        let Some(options) = self.options.scheduled else { return true };
         // A scheduler reads the group's retries itself.
-        let Some(options) = self.options.scheduled.filter(|_| *route.topic() != *Self::retry_topic(&self.name)) else {
+        if *route.topic() == *Self::retry_topic(&self.name) {
             return true;
-        };
+        }
         let mut open = self.sources.open.lock();
         let is_gone = |source: &Source| {
             source.queue.topic == route.topic()

@@ -93,17 +93,19 @@ impl Run {
 
     /// Returns what the broker learns of the message at which the handler has stopped. `None`: the run goes on.
     fn failure(&self, action: ConsumeAction) -> Option<DeliveryOutcome> {
-        let consumer = &self.consumer;
-        let delay = (consumer.mode == ConsumeMode::Orderly).then(|| millis(consumer.options.orderly_pause));
-        let error = Properties::one_line(action.error().unwrap_or_default(), MAX_ERROR_BYTES);
+        let error = || Properties::one_line(action.error().unwrap_or_default(), MAX_ERROR_BYTES);
         match action {
             ConsumeAction::Ack | ConsumeAction::Postpone { .. } => None,
             ConsumeAction::DelayAt { delay, .. } => Some(DeliveryOutcome::Later { delay: millis(delay) }),
-            ConsumeAction::DeadLetterAt { .. } => Some(DeliveryOutcome::Permanent { error }),
+            ConsumeAction::DeadLetterAt { .. } => Some(DeliveryOutcome::Permanent { error: error() }),
             ConsumeAction::RetryLater
             | ConsumeAction::RetryAfterLevel(_)
             | ConsumeAction::Failed(_)
-            | ConsumeAction::FailedAt { .. } => Some(DeliveryOutcome::Failed { delay, error }),
+            | ConsumeAction::FailedAt { .. } => {
+                let consumer = &self.consumer;
+                let delay = (consumer.mode == ConsumeMode::Orderly).then(|| millis(consumer.options.orderly_pause));
+                Some(DeliveryOutcome::Failed { delay, error: error() })
+            }
         }
     }
 

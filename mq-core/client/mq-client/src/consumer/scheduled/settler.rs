@@ -169,8 +169,10 @@ impl Settler {
         for ((settlement, index), receipt) in places.iter().zip(response.receipts) {
             if settlement.is_renewal() {
                 settlement.lease.extend(sent_at + self.source.options.invisible_time);
+                settlement.lease.replace(*index, receipt);
+            } else {
+                settlement.lease.replace(*index, None);
             }
-            settlement.lease.replace(*index, receipt.filter(|_| settlement.is_renewal()));
         }
     }
 }
