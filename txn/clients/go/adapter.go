@@ -27,6 +27,9 @@ type TxAdapter interface {
 // TxOptions describes a transaction of an inbox.
 type TxOptions struct {
 	Isolation sql.IsolationLevel
+	// AfterBegin and BeforeCommit are the first and the last statement of the transaction, and may share a request with
+	// BEGIN and COMMIT. A handler's own commit must not run BeforeCommit. Only PostgreSQL has them.
+	AfterBegin, BeforeCommit string
 	// AfterEnd is a statement that must run on the connection after the transaction. Only MySQL has one.
 	AfterEnd string
 }
@@ -118,10 +121,23 @@ func (d sqlDB[T]) transact(ctx context.Context, begin beginFunc, options TxOptio
 		return err
 	}
 	defer tx.Rollback()
+	if err := execUnlessEmpty(ctx, tx, options.AfterBegin); err != nil {
+		return err
+	}
 	if err := body(d.wrap(ctx, tx), sqlTx{tx}); err != nil {
 		return err
 	}
+	if err := execUnlessEmpty(ctx, tx, options.BeforeCommit); err != nil {
+		return err
+	}
 	return tx.Commit()
+}
+
+func execUnlessEmpty(ctx context.Context, tx *sql.Tx, statement string) (err error) {
+	if statement != "" {
+		_, err = tx.ExecContext(ctx, statement)
+	}
+	return err
 }
 
 // discard closes conn instead of returning it to the pool.

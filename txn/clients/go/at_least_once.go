@@ -32,16 +32,18 @@ func NewAtLeastOnceConsumer(ctx context.Context, group string, config ConsumerCo
 // Run is [Consumer.Run] for a handler without a transaction. The handler's ctx has the timeout and the message's
 // OpenTelemetry trace. A handler that ignores the timeout is abandoned ten seconds later, and may overlap with its retry.
 func (c *AtLeastOnceConsumer) Run(ctx context.Context, handler func(ctx context.Context, delivery Delivery) error) {
-	config := c.consumer.config
-	call := func(ctx context.Context, delivery Delivery) error {
-		ctx, cancel := context.WithTimeoutCause(delivery.withTrace(ctx), config.Timeout+stepTimeout, errHandlerTimeout)
+	timeout := c.consumer.config.Timeout
+	c.consumer.Run(ctx, func(ctx context.Context, _ struct{}, delivery Delivery) error {
+		ctx, cancel := context.WithTimeoutCause(ctx, timeout+stepTimeout, errHandlerTimeout)
 		defer cancel()
 		return callOrAbandon(ctx, &c.abandonedCalls, func() error {
-			return callHandler(ctx, config.Timeout, func(ctx context.Context) error { return handler(ctx, delivery.forHandler()) })
+			return callHandler(ctx, timeout, func(ctx context.Context) error { return handler(ctx, delivery.forHandler()) })
 		})
-	}
-	c.consumer.run(ctx, &dispatcher[struct{}]{inbox: c.consumer.inbox, withoutTransaction: call, batchSize: 1, config: config})
+	})
 }
+
+// Ready is for a readiness probe. It is false while the broker rejects the consumer, for example after its secret was revoked.
+func (c *AtLeastOnceConsumer) Ready() bool { return c.consumer.inbox.Ready() }
 
 // Close stops the consumer. Call it after [AtLeastOnceConsumer.Run] has returned.
 func (c *AtLeastOnceConsumer) Close() error { return c.consumer.Close() }

@@ -10,7 +10,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"checkback.example/checkback/internal/wire"
@@ -23,24 +23,17 @@ const (
 	defaultInvisibleDuration = 30 * time.Second
 	// longPollDuration is the longest time for which the broker holds a receive. A consumer that stops waits for it.
 	longPollDuration = 2 * time.Second
-	// receiveBackoff keeps a worker from spinning while the broker is down.
+	// receiveBackoff keeps the consumer from spinning while the broker is down.
 	receiveBackoff = time.Second
-	// receiveTarget is the time in which a worker should handle the messages of one receive, so slow handlers share a backlog.
-	receiveTarget = 100 * time.Millisecond
-	// maxQueueTime is the time after which a message behind a slow handler returns to the broker, where another worker may be free.
-	maxQueueTime = time.Second
-	// maxBatchSize is the most messages that the broker returns for one receive.
-	maxBatchSize = 32
-	// orderedRetryDelay is the time after which an ordered consumer gets a failed message again.
-	orderedRetryDelay = time.Second
+	// outagePollInterval is how often a consumer without a database looks whether that has returned.
+	outagePollInterval = 100 * time.Millisecond
+	// unstartedReturnDelay is short, because the broker itself holds a message behind the unfinished one of its key.
+	unstartedReturnDelay = 100 * time.Millisecond
+	maxBatchSize         = 32
 	// heartbeatInterval keeps the consumer in the broker's list of the group's members.
 	heartbeatInterval = 10 * time.Second
 	// maxInvisibleDuration keeps a receive and a [RetryAfter] within the broker's limit.
 	maxInvisibleDuration = 12 * time.Hour
-	// maxErrorBytes is how much of a handler's error the broker keeps.
-	maxErrorBytes = 1024
-	errorHeader   = "x-checkback-error-bin"
-	outcomeHeader = "x-checkback-outcome"
 )
 
 // ConsumerConfig describes a [Consumer] or an [AtLeastOnceConsumer]. Topic is required.
@@ -67,7 +60,7 @@ type ConsumerConfig struct {
 	// Logger gets failed receives, handlers and acknowledgements. The default is [slog.Default].
 	Logger *slog.Logger
 	// AfterDelivery optionally gets the result of each delivery that reached the inbox or the handler, for example for metrics.
-	// It is called concurrently.
+	// The acknowledgements of all handlers wait for it.
 	AfterDelivery func(delivery Delivery, duplicate bool, err error)
 }
 
@@ -77,10 +70,12 @@ type Consumer[T any] struct {
 	group     *wire.Resource
 	inbox     *Inbox[T]
 	config    ConsumerConfig
+	telemetry *consumerTelemetry
 	// hasJoined is false if the broker was down during NewConsumer.
 	hasJoined bool
 	// hasFixedRetryDelay is true if the user has set InvisibleDuration.
 	hasFixedRetryDelay bool
+	isRejected         atomic.Bool
 }
 
 // NewConsumer connects to the broker. ctx limits only this call. A new group starts at the oldest message.
@@ -102,6 +97,7 @@ func newConsumer[T any](ctx context.Context, group string, inbox *Inbox[T], conf
 	config.BatchSize = cmp.Or(config.BatchSize, maxBatchSize)
 	config.Logger = cmp.Or(config.Logger, slog.Default()).With("group", group, "topic", config.Topic)
 	consumer := &Consumer[T]{group: &wire.Resource{Name: group}, inbox: inbox, config: config, hasFixedRetryDelay: hasFixedRetryDelay}
+	consumer.telemetry = newConsumerTelemetry(group, config.Topic)
 	// fmt cannot mask a secret in an unexported field, so the consumer keeps none.
 	consumer.config.Broker = Broker{}
 	if err := consumer.connect(ctx, config.Broker); err != nil {
@@ -153,6 +149,7 @@ func (c *Consumer[T]) join(ctx context.Context, options ...grpc.CallOption) erro
 // joinWhenAvailable tries to join the consumer group until that succeeds or ctx is cancelled.
 func (c *Consumer[T]) joinWhenAvailable(ctx context.Context) {
 	for err := c.join(ctx); err != nil && ctx.Err() == nil; err = c.join(ctx) {
+		c.noteResponse(err)
 		c.config.Logger.Warn("checkback: consumer waits for the broker", "error", err)
 		sleep(ctx, receiveBackoff)
 	}
@@ -163,33 +160,31 @@ func (c *Consumer[T]) joinWhenAvailable(ctx context.Context) {
 // A message whose handler keeps failing becomes a dead letter after the group's retries, unless the consumer is ordered.
 // While the database is unavailable, the workers return their messages and wait. Neither that nor a stop uses a retry.
 func (c *Consumer[T]) Run(ctx context.Context, handler Handler[T]) {
-	c.run(ctx, &dispatcher[T]{inbox: c.inbox, handler: handler.asBatchHandler(), batchSize: 1, config: c.config})
+	c.run(ctx, handler.asBatchHandler(), 1)
 }
 
 // RunBatches is [Consumer.Run] for a handler that gets several messages in one transaction. It does not wait for a full batch.
 // A batch that fails is rolled back and split, so only a message that fails alone uses a retry.
 func (c *Consumer[T]) RunBatches(ctx context.Context, handler BatchHandler[T]) {
-	c.run(ctx, &dispatcher[T]{inbox: c.inbox, handler: handler, batchSize: c.config.BatchSize, config: c.config})
+	c.run(ctx, handler, c.config.BatchSize)
 }
 
-func (c *Consumer[T]) run(ctx context.Context, dispatcher *dispatcher[T]) {
+func (c *Consumer[T]) run(ctx context.Context, handler BatchHandler[T], batchSize int) {
 	if !c.hasJoined {
 		c.joinWhenAvailable(ctx)
 	}
-	var workers sync.WaitGroup
-	for range c.config.Concurrency {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
-			c.work(ctx, dispatcher)
-		}()
-	}
-	for sleep(ctx, heartbeatInterval) {
-		if err := c.heartbeat(ctx); err != nil && ctx.Err() == nil {
-			c.config.Logger.Warn("checkback: heartbeat failed", "error", err)
-		}
-	}
-	workers.Wait()
+	buffer := newBuffer[T](c.config.Concurrency, batchSize)
+	context.AfterFunc(ctx, buffer.close)
+	reporter := newReporter(c, buffer)
+	dispatcher := &dispatcher[T]{Consumer: c, buffer: buffer, reporter: reporter, handler: handler}
+	loops := slices.Repeat([]func(){func() { dispatcher.work(context.WithoutCancel(ctx)) }}, c.config.Concurrency)
+	loops = append(loops, func() { c.receiveRepeatedly(ctx, buffer) }, func() { c.sendHeartbeats(ctx) })
+	done := make(chan struct{})
+	go func() {
+		forEach(loops, func(loop func()) { loop() })
+		close(done)
+	}()
+	reporter.run(done)
 }
 
 // Close stops the consumer. Call it after [Consumer.Run] has returned.
@@ -201,6 +196,7 @@ func (c *Consumer[T]) Close() error {
 }
 
 func (c *Consumer[T]) disconnect() error {
+	c.noteResponse(nil)
 	unregisterFilter(c.transport)
 	return c.transport.conn.Close()
 }
@@ -212,26 +208,37 @@ func (c *Consumer[T]) heartbeat(ctx context.Context) error {
 	return c.transport.callWithHeaders(ctx, "Heartbeat", longRequestTimeout, headers, request, &wire.HeartbeatResponse{})
 }
 
-func (c *Consumer[T]) work(ctx context.Context, dispatcher *dispatcher[T]) {
-	for count := 1; ctx.Err() == nil; {
-		// Another consumer of the group may still reach the database.
-		if !dispatcher.hasDatabase() {
-			sleep(ctx, receiveTarget)
-			continue
-		}
-		if dispatcher.batchSize > 1 {
-			count = dispatcher.batchSize
-		}
-		if messages := c.receive(ctx, count); len(messages) > 0 {
-			began := time.Now()
-			c.deliver(ctx, dispatcher, messages)
-			fitting := int(time.Duration(len(messages)) * receiveTarget / max(time.Since(began), 1))
-			count = max(1, min(fitting, 2*len(messages), maxBatchSize))
+func (c *Consumer[T]) sendHeartbeats(ctx context.Context) {
+	for sleep(ctx, heartbeatInterval) {
+		if err := c.heartbeat(ctx); err != nil && ctx.Err() == nil {
+			c.config.Logger.Warn("checkback: heartbeat failed", "error", err)
 		}
 	}
 }
 
-func (c *Consumer[T]) receive(ctx context.Context, count int) []*wire.Message {
+func (c *Consumer[T]) receiveRepeatedly(ctx context.Context, buffer *buffer[T]) {
+	for count := buffer.awaitRoom(); ctx.Err() == nil; count = buffer.awaitRoom() {
+		// Another consumer of the group may still reach the database.
+		if !c.inbox.hasDatabase() {
+			sleep(ctx, outagePollInterval)
+			continue
+		}
+		renewAt := c.nextRenewal()
+		messages, err := c.receive(ctx, count)
+		c.noteResponse(err)
+		if err != nil && ctx.Err() == nil {
+			c.config.Logger.Warn("checkback: receive failed", "error", err)
+			sleep(ctx, receiveBackoff)
+		}
+		var tasks []*task[T]
+		for _, message := range messages {
+			tasks = append(tasks, c.newTask(message, buffer.batchSize, renewAt))
+		}
+		buffer.add(newRuns(tasks, c.config.Ordered))
+	}
+}
+
+func (c *Consumer[T]) receive(ctx context.Context, count int) ([]*wire.Message, error) {
 	order := "key"
 	if c.config.Ordered {
 		order = "true"
@@ -239,7 +246,7 @@ func (c *Consumer[T]) receive(ctx context.Context, count int) []*wire.Message {
 	// Without "first", the broker would start a new group at the end of each queue.
 	headers := []string{"x-checkback-consume-from", "first", "x-checkback-consume-order", order}
 	// A cancelled receive would drop a response that is on its way, and its message would use an attempt.
-	messages, err := c.transport.receive(context.WithoutCancel(ctx), &wire.ReceiveMessageRequest{
+	return c.transport.receive(context.WithoutCancel(ctx), &wire.ReceiveMessageRequest{
 		Group:              c.group,
 		MessageQueue:       &wire.MessageQueue{Topic: &wire.Resource{Name: c.config.Topic}, Id: -1},
 		FilterExpression:   &wire.FilterExpression{Type: wire.FilterType_TAG, Expression: c.config.Tags},
@@ -247,189 +254,36 @@ func (c *Consumer[T]) receive(ctx context.Context, count int) []*wire.Message {
 		InvisibleDuration:  durationpb.New(c.config.InvisibleDuration),
 		LongPollingTimeout: durationpb.New(longPollDuration),
 	}, headers...)
-	if err != nil && ctx.Err() == nil {
-		c.config.Logger.Warn("checkback: receive failed", "error", err)
-		sleep(ctx, receiveBackoff)
-	}
-	return messages
 }
 
-// receipt is a received message with its receipt handle. While it is suspended, its expiry uses no attempt.
-type receipt[T any] struct {
-	task[T]
-	system      *wire.SystemProperties
-	isSuspended bool
-	isSettled   bool
-}
-
-func (c *Consumer[T]) deliver(ctx context.Context, dispatcher *dispatcher[T], messages []*wire.Message) {
-	// A message that has come again may be one that kills the process. It runs alone while the others of its kind are
-	// suspended, so that they do not become dead letters with it. The later messages of its key stay behind it.
-	var all, fresh, repeated []*receipt[T]
-	repeatedScopes := scopeSet{}
-	for _, message := range messages {
-		system := message.GetSystemProperties()
-		scope := scopeOf(system, c.config.Ordered)
-		r := &receipt[T]{task: task[T]{delivery: newDelivery(message), scope: scope, returnDelay: time.Second}, system: system}
-		all = append(all, r)
-		if (r.delivery.Attempt > 1 || repeatedScopes[scope]) && !c.config.Ordered && len(messages) > 1 {
-			repeatedScopes.add(scope)
-			repeated = append(repeated, r)
-		} else {
-			fresh = append(fresh, r)
-		}
-	}
-	forEach(repeated, func(r *receipt[T]) { c.hide(r, c.config.InvisibleDuration, true) })
-	// A change of the invisible time replaces the receipt handle, so only one goroutine at a time may use a receipt.
-	var mutex sync.Mutex
-	renewing, stopRenewing := context.WithCancel(context.Background())
-	defer stopRenewing()
-	go c.renew(renewing, all, &mutex)
-	go c.withdraw(renewing, all, &mutex)
-	stopped := scopeSet{}
-	for _, part := range append([][]*receipt[T]{fresh}, slices.Collect(slices.Chunk(repeated, 1))...) {
-		var tasks []*task[T]
-		mutex.Lock()
-		for _, r := range part {
-			if r.isSuspended && !r.isSettled {
-				c.hide(r, c.config.InvisibleDuration, false)
-			}
-			tasks = append(tasks, &r.task)
-		}
-		mutex.Unlock()
-		dispatcher.deliver(ctx, tasks, stopped)
-		mutex.Lock()
-		c.settle(slices.DeleteFunc(slices.Clone(part), func(r *receipt[T]) bool { return r.isSettled }))
-		mutex.Unlock()
+// noteResponse keeps the inbox from being ready from the broker's rejection until its next success.
+func (c *Consumer[T]) noteResponse(err error) {
+	if err == nil && c.isRejected.CompareAndSwap(true, false) {
+		c.inbox.rejectedConsumers.Add(-1)
+	} else if isRejection(err) && c.isRejected.CompareAndSwap(false, true) {
+		c.inbox.rejectedConsumers.Add(1)
 	}
 }
 
-func (c *Consumer[T]) withdraw(ctx context.Context, receipts []*receipt[T], mutex *sync.Mutex) {
-	for sleep(ctx, maxQueueTime) {
-		// The messages stay until a handler has started, so that each receive makes progress.
-		if !slices.ContainsFunc(receipts, func(r *receipt[T]) bool { return r.turn.Load() == turnStarted }) {
-			continue
-		}
-		mutex.Lock()
-		forEach(receipts, func(r *receipt[T]) {
-			if !r.isSettled && r.turn.CompareAndSwap(turnWaiting, turnWithdrawn) {
-				r.isSettled = true
-				c.hide(r, maxQueueTime, true)
-			}
-		})
-		mutex.Unlock()
+func (c *Consumer[T]) newTask(message *wire.Message, batchSize int, renewAt time.Time) *task[T] {
+	t := &task[T]{
+		delivery: newDelivery(message), system: message.GetSystemProperties(), renewAt: renewAt,
+		maxBatchSize: 1, outcome: outcomePostponed, returnDelay: unstartedReturnDelay,
 	}
+	// A retry may come from a member of the group that had other tags.
+	if !selectsTag(c.config.Tags, t.delivery.Tag) {
+		t.defect = fmt.Errorf("the message has the tag %q, but this consumer subscribes to %q: "+
+			"run a consumer of the group with that tag", t.delivery.Tag, c.config.Tags)
+	} else if len(c.inbox.shards) > 0 {
+		t.database, t.row, t.defect = c.inbox.locate(t.delivery)
+	}
+	if t.database != nil {
+		t.maxBatchSize = batchSize
+	}
+	return t
 }
 
-func (c *Consumer[T]) renew(ctx context.Context, receipts []*receipt[T], mutex *sync.Mutex) {
-	for sleep(ctx, c.config.InvisibleDuration/3) {
-		mutex.Lock()
-		forEach(receipts, func(r *receipt[T]) {
-			if !r.isSettled {
-				c.hide(r, c.config.InvisibleDuration, r.isSuspended)
-			}
-		})
-		mutex.Unlock()
-	}
-}
-
-func (c *Consumer[T]) settle(receipts []*receipt[T]) {
-	request := &wire.AckMessageRequest{Group: c.group, Topic: &wire.Resource{Name: c.config.Topic}}
-	var returned []*receipt[T]
-	for _, r := range receipts {
-		r.isSettled = true
-		if r.outcome == outcomeHandled || r.outcome == outcomeDuplicate {
-			request.Entries = append(request.Entries, &wire.AckMessageEntry{MessageId: r.delivery.ID, ReceiptHandle: r.system.GetReceiptHandle()})
-		} else {
-			returned = append(returned, r)
-		}
-		// This comes before the acknowledgement, so that an ordered consumer reports in order.
-		if c.config.AfterDelivery != nil && (r.outcome != outcomePostponed || r.err != nil) {
-			c.config.AfterDelivery(r.delivery, r.outcome == outcomeDuplicate, r.err)
-		}
-	}
-	if len(request.Entries) > 0 {
-		if err := c.transport.call(context.Background(), "AckMessage", requestTimeout, request, &wire.AckMessageResponse{}); err != nil {
-			c.config.Logger.Warn("checkback: acknowledgement failed", "error", err)
-		}
-	}
-	forEach(returned, c.giveBack)
-}
-
-// giveBack tells the broker why a message is unfinished.
-func (c *Consumer[T]) giveBack(r *receipt[T]) {
-	switch r.outcome {
-	case outcomePostponed:
-		c.hide(r, r.returnDelay, true)
-	case outcomeLater:
-		c.hide(r, r.returnDelay, true, outcomeHeader, "later")
-	default:
-		c.reportFailure(r)
-	}
-}
-
-func (c *Consumer[T]) reportFailure(r *receipt[T]) {
-	c.config.Logger.Error("checkback: message was not handled", "id", r.delivery.ID, "attempt", r.delivery.Attempt,
-		"queue", r.system.GetQueueId(), "offset", r.system.GetQueueOffset(), "error", r.err)
-	description := describeError(r.err)
-	switch {
-	case r.outcome == outcomePermanent:
-		c.hide(r, c.config.InvisibleDuration, false, errorHeader, description, outcomeHeader, "permanent")
-	case c.config.Ordered:
-		c.hide(r, orderedRetryDelay, true, errorHeader, description)
-	case c.hasFixedRetryDelay:
-		c.hide(r, c.config.InvisibleDuration, false, errorHeader, description)
-	default:
-		c.hide(r, c.config.InvisibleDuration, false, errorHeader, description, outcomeHeader, "failed")
-	}
-}
-
-// describeError returns the type and the message of err. The broker replaces a character that the limit has cut.
-func describeError(err error) string {
-	if permanent, isPermanent := err.(permanentError); isPermanent {
-		err = permanent.error
-	}
-	// Sprint survives an Error method that panics. The error of a handler that has panicked ends with its stack.
-	text, _, _ := strings.Cut(fmt.Sprint(err), "\ngoroutine ")
-	// The types behind errors.New, errors.Join and fmt.Errorf tell an operator nothing.
-	if typeName := fmt.Sprintf("%T", err); !strings.HasPrefix(typeName, "*errors.") && !strings.HasPrefix(typeName, "*fmt.") {
-		text = typeName + ": " + text
-	}
-	return text[:min(len(text), maxErrorBytes)]
-}
-
-// hide makes the message invisible for duration from now. headers has names and values.
-func (c *Consumer[T]) hide(r *receipt[T], duration time.Duration, suspend bool, headers ...string) {
-	r.isSuspended = suspend
-	request := &wire.ChangeInvisibleDurationRequest{
-		Group:             c.group,
-		Topic:             &wire.Resource{Name: c.config.Topic},
-		MessageId:         r.delivery.ID,
-		ReceiptHandle:     r.system.GetReceiptHandle(),
-		InvisibleDuration: durationpb.New(duration),
-		Suspend:           &suspend,
-	}
-	var response wire.ChangeInvisibleDurationResponse
-	err := c.transport.callWithHeaders(context.Background(), "ChangeInvisibleDuration", requestTimeout, headers, request, &response)
-	if err != nil {
-		c.config.Logger.Warn("checkback: invisible duration was not changed", "id", request.MessageId, "error", err)
-		return
-	}
-	r.system.ReceiptHandle = &response.ReceiptHandle
-}
-
-// forEach calls action concurrently, and waits for all calls.
-func forEach[E any](elements []E, action func(E)) {
-	var calls sync.WaitGroup
-	for _, element := range elements {
-		calls.Add(1)
-		go func() {
-			defer calls.Done()
-			action(element)
-		}()
-	}
-	calls.Wait()
-}
+func (c *Consumer[T]) nextRenewal() time.Time { return time.Now().Add(c.config.InvisibleDuration / 3) }
 
 // sleep returns false if ctx is cancelled first.
 func sleep(ctx context.Context, duration time.Duration) bool {

@@ -23,6 +23,7 @@ const (
 	// recentAge is the age below which cleanup cannot have deleted a message's inbox row, so the horizon is not queried.
 	recentAge          = time.Hour
 	maxConflictRetries = 20
+	maxSelectedKeys    = 256
 )
 
 var (
@@ -117,6 +118,14 @@ func (d *database[T]) check(ctx context.Context) (*serverStatus, error) {
 	return &status, nil
 }
 
+// isAvailable is false during an outage, and then checks the database from time to time.
+func (d *database[T]) isAvailable() bool {
+	return !d.outage.lasts(func() error {
+		_, err := d.check(context.Background())
+		return err
+	})
+}
+
 func (d *database[T]) findSchema(tx *transaction[T]) error {
 	var schema string
 	for _, id := range []statementID{sqlOnlySchema, sqlDefaultRole, sqlDefaultPath, sqlSchema} {
@@ -144,10 +153,13 @@ func (d *database[T]) commit(ctx context.Context, rows []inboxRow, effect func(c
 			return commitResult{}, err
 		}
 	}
-	end, _ := bind(d.dialect, "", sqlEnd)
+	options := TxOptions{Isolation: d.config.Isolation, AfterEnd: statementTexts[d.dialect][sqlEnd]}
+	if guard := statementTexts[d.dialect][sqlGuard]; guard != "" {
+		options.AfterBegin, options.BeforeCommit = guard, statementTexts[d.dialect][sqlRelease]
+	}
 	for retries := 0; ; retries++ {
 		var isDuplicate bool
-		err := d.transact(ctx, TxOptions{Isolation: d.config.Isolation, AfterEnd: end}, func(tx *transaction[T]) (err error) {
+		err := d.transact(ctx, options, func(tx *transaction[T]) (err error) {
 			if isDuplicate, err = tx.insert(rows, d.config.Timeout); err != nil || isDuplicate {
 				return err
 			}
@@ -171,14 +183,16 @@ func (d *database[T]) confirm(ctx context.Context, rows []inboxRow, commits []co
 		if _, err := tx.exec(sqlPreferIndex); err != nil {
 			return err
 		}
-		err := tx.query(sqlSelect, parametersOf(rows), func(row Row) error {
-			var key []byte
-			err := row.Scan(&key)
-			keys[string(key)] = true
-			return err
-		})
-		if err != nil {
-			return err
+		for part := range slices.Chunk(rows, maxSelectedKeys) {
+			err := tx.query(sqlSelect, paddedKeysOf(part), func(row Row) error {
+				var key []byte
+				err := row.Scan(&key)
+				keys[string(key)] = true
+				return err
+			})
+			if err != nil {
+				return err
+			}
 		}
 		first, err := tx.status()
 		for status, pause := first, time.Millisecond; err == nil; pause = min(2*pause, 200*time.Millisecond) {
@@ -226,6 +240,9 @@ func (d *database[T]) transact(ctx context.Context, options TxOptions, body func
 		if tx.isHandlerAtFault.Load() || isViolation(err) {
 			return err
 		}
+		if isGuardMissing(err) {
+			return errors.Join(errEndedEarly, err)
+		}
 		return inDoubtError{err}
 	}
 	hasExpired := errors.Is(context.Cause(ctx), errStepTimeout)
@@ -239,10 +256,11 @@ func (d *database[T]) transact(ctx context.Context, options TxOptions, body func
 
 // insert returns true if the only row is a duplicate.
 func (tx *transaction[T]) insert(rows []inboxRow, timeout time.Duration) (isDuplicate bool, err error) {
-	if _, err := tx.exec(sqlBegin, parameters{"timeout_ms": timeout.Milliseconds()}); err != nil {
+	values := parametersOf(rows)
+	values[0]["timeout_ms"] = timeout.Milliseconds()
+	if _, err := tx.exec(sqlBegin, values[0]); err != nil {
 		return false, err
 	}
-	values := parametersOf(rows)
 	tx.isInserting.Store(true)
 	inserted, err := tx.exec(sqlInsert, values...)
 	tx.isInserting.Store(err != nil)
@@ -289,9 +307,6 @@ func (tx *transaction[T]) requireRemembered(rows []inboxRow) error {
 }
 
 func (tx *transaction[T]) runHandler(rows []inboxRow, effect func(context.Context, T) error, timeout time.Duration) error {
-	if _, err := tx.exec(sqlGuard); err != nil {
-		return err
-	}
 	if !tx.expiry.Reset(timeout + stepTimeout) {
 		return errStepTimeout
 	}
@@ -302,7 +317,8 @@ func (tx *transaction[T]) runHandler(rows []inboxRow, effect func(context.Contex
 		return err
 	}
 	tx.isHandlerAtFault.Store(false)
-	if err == nil {
+	// PostgreSQL's release is TxOptions.BeforeCommit.
+	if err == nil && tx.dialect != PostgreSQL {
 		err = tx.release(rows)
 	}
 	// A switchover leaves the connection alive, but makes the server read-only.
@@ -320,7 +336,7 @@ func (tx *transaction[T]) rollBack() bool {
 
 func (tx *transaction[T]) release(rows []inboxRow) error {
 	released, err := tx.exec(sqlRelease, parametersOf(rows)...)
-	if err != nil || (tx.dialect != PostgreSQL && released != int64(len(rows))) {
+	if err != nil || released != int64(len(rows)) {
 		return errors.Join(errEndedEarly, err)
 	}
 	return nil

@@ -77,6 +77,9 @@ func isConflict(err error) bool {
 // isViolation recognises those constraints that PostgreSQL can defer to the commit.
 func isViolation(err error) bool { return hasCode(err, "23503", "23505", "23P01") }
 
+// isGuardMissing recognises that PostgreSQL's transaction has failed or ended before the statement release.
+func isGuardMissing(err error) bool { return hasCode(err, "25P02", "34000") }
+
 func isReadOnly(err error) bool {
 	return errors.Is(err, errReadOnly) || hasCode(err, "25006", "1290", "1792", "1836")
 }

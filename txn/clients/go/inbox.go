@@ -12,6 +12,7 @@ import (
 	"hash/crc32"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"go.opentelemetry.io/otel/propagation"
@@ -117,8 +118,9 @@ type InboxConfig struct {
 
 // Inbox runs a handler at most once for each message, in a transaction of the type T. It is safe for concurrent use.
 type Inbox[T any] struct {
-	shards []*database[T]
-	choose func(Message) (int, error)
+	shards            []*database[T]
+	choose            func(Message) (int, error)
+	rejectedConsumers atomic.Int32
 }
 
 // NewInbox returns an inbox in db. It does not connect yet.
@@ -152,10 +154,19 @@ func NewShardedInbox[T any](shards []*Inbox[T], choose func(Message) (int, error
 
 func (i *Inbox[T]) group() string { return i.shards[0].config.Group }
 
-// Ready is for a readiness probe. It is false if the database, or every shard, has been unavailable for three seconds.
-// It sends no query: only a message reveals an outage.
+// Ready is for a readiness probe. It is false if the database, or every shard, has been unavailable for three seconds,
+// and while the broker rejects one of the inbox's consumers. It sends no query: only a message reveals an outage.
 func (i *Inbox[T]) Ready() bool {
-	return slices.ContainsFunc(i.shards, func(shard *database[T]) bool { return shard.outage.duration() < notReadyAfter })
+	isUp := func(shard *database[T]) bool { return shard.outage.duration() < notReadyAfter }
+	return i.rejectedConsumers.Load() == 0 && (len(i.shards) == 0 || slices.ContainsFunc(i.shards, isUp))
+}
+
+// hasDatabase asks every shard, so that each one that is down gets its checks.
+func (i *Inbox[T]) hasDatabase() (found bool) {
+	for _, shard := range i.shards {
+		found = shard.isAvailable() || found
+	}
+	return found || len(i.shards) == 0
 }
 
 // Handle records the delivery and runs handler in one transaction. It skips the handler for a duplicate. Without an error
@@ -175,7 +186,7 @@ func (i *Inbox[T]) handle(ctx context.Context, delivery Delivery, handler Handle
 		return false, err
 	}
 	var keys map[string]bool
-	result, err := db.commitBatch(ctx, []inboxRow{row}, []Delivery{delivery}, handler.asBatchHandler())
+	result, err := db.commitBatch(delivery.withTrace(ctx), []inboxRow{row}, []Delivery{delivery}, handler.asBatchHandler())
 	if err == nil {
 		keys, err = db.confirm(ctx, []inboxRow{row}, []commitResult{result})
 	}
@@ -213,7 +224,7 @@ func (i *Inbox[T]) locate(delivery Delivery) (db *database[T], row inboxRow, err
 }
 
 func (d *database[T]) commitBatch(ctx context.Context, rows []inboxRow, deliveries []Delivery, handler BatchHandler[T]) (commitResult, error) {
-	return d.commit(deliveries[0].withTrace(ctx), rows, func(ctx context.Context, tx T) error {
+	return d.commit(ctx, rows, func(ctx context.Context, tx T) error {
 		var copies []Delivery
 		for _, delivery := range deliveries {
 			copies = append(copies, delivery.forHandler())

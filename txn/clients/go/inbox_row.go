@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"math/bits"
 	"slices"
 	"strconv"
 	"strings"
@@ -65,6 +66,14 @@ func parametersOf(rows []inboxRow) (values []parameters) {
 		values = append(values, parameters{
 			"subscription_id": row.subscriptionID, "now_ms": nowMs, "born_ms": row.bornMs, "row_key": row.key, "message_id": row.messageID,
 		})
+	}
+	return values
+}
+
+// paddedKeysOf repeats the last key up to a power of two, because each number of keys is another prepared statement.
+func paddedKeysOf(rows []inboxRow) (values []parameters) {
+	for index := range 1 << bits.Len(uint(len(rows)-1)) {
+		values = append(values, parameters{"row_key": rows[min(index, len(rows)-1)].key})
 	}
 	return values
 }

@@ -8,17 +8,20 @@ import (
 	"time"
 )
 
-type outcome int
+// outcome has the values of the attribute checkback.outcome.
+type outcome string
 
 const (
+	outcomeHandled   outcome = "handled"
+	outcomeDuplicate outcome = "duplicate"
+	outcomeFailed    outcome = "failed"
+	outcomeLater     outcome = "later"
+	outcomePermanent outcome = "permanent"
 	// outcomePostponed returns the message without using an attempt.
-	outcomePostponed outcome = iota
-	outcomeHandled
-	outcomeDuplicate
-	outcomeFailed
-	outcomeLater
-	outcomePermanent
+	outcomePostponed outcome = "postponed"
 )
+
+var outcomes = []outcome{outcomeHandled, outcomeDuplicate, outcomeFailed, outcomeLater, outcomePermanent, outcomePostponed}
 
 // RetryAfter returns an error for a handler to return, also wrapped. The consumer rolls back, and the broker delivers the
 // message again after delay, without using an attempt. The message's order key waits. delay is clamped to 0 to 12 hours.

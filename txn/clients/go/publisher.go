@@ -55,7 +55,9 @@ func NewPublisher(config PublisherConfig) (*Publisher, error) {
 // Publish inserts message into the table checkback_outbox, so consumers get it if and only if tx commits with that row.
 // Treat an error like that of any other INSERT: return it, and roll tx back.
 func (p *Publisher) Publish(ctx context.Context, tx Tx, message Message) error {
+	ctx, span := startPublishing(ctx, message.Topic)
 	err := p.insert(ctx, tx, message)
+	endSpan(span, err)
 	if isConflict(err) {
 		err = fmt.Errorf("another writer conflicts with this one, so run the transaction again: %w", err)
 	}

@@ -37,7 +37,7 @@ func newPublisher(group string) *checkback.Publisher {
 }
 
 func openDatabase(t *testing.T) *sql.DB {
-	db := must(sql.Open("sqlite3", filepath.Join(t.TempDir(), "shop.db")))
+	db := must(sql.Open("sqlite3", filepath.Join(t.TempDir(), "shop.db")+"?_txlock=immediate&_sync=FULL"))
 	t.Cleanup(func() { db.Close() })
 	must(db.Exec(string(must(os.ReadFile("testdata/sqlite.sql")))))
 	return db

@@ -9,10 +9,7 @@ import (
 	"sync"
 )
 
-var (
-	repeatedPart = regexp.MustCompile(`\{.*\}`)
-	parameter    = regexp.MustCompile(`\$[a-z_]+`)
-)
+var parameter = regexp.MustCompile(`\$[a-z_]+`)
 
 const schemaMark = "<schema>"
 
@@ -27,9 +24,14 @@ type statementKey struct {
 
 // statement has a driver's placeholders. Its text is empty if the dialect needs no such statement.
 type statement struct {
-	text string
-	// names has the name of each placeholder of one row.
-	names []string
+	text         string
+	placeholders []placeholder
+}
+
+// placeholder names a value of a row. Outside the repeated part, that is the first row.
+type placeholder struct {
+	row  int
+	name string
 }
 
 // statements has at most one entry for each size of a batch.
@@ -43,37 +45,33 @@ func bind(dialect Dialect, schema string, id statementID, rows ...parameters) (s
 		cached, _ = statements.LoadOrStore(key, expandStatement(key))
 	}
 	found := cached.(statement)
-	arguments := make([]any, 0, len(rows)*len(found.names))
-	for _, row := range rows {
-		for _, name := range found.names {
-			value, ok := row[name]
-			if !ok {
-				panic(fmt.Sprintf("checkback: the statement %s needs the value %s", statementNames[id], name))
-			}
-			arguments = append(arguments, value)
+	arguments := make([]any, len(found.placeholders))
+	for index, p := range found.placeholders {
+		if arguments[index], ok = rows[p.row][p.name]; !ok {
+			panic(fmt.Sprintf("checkback: the statement %s needs the value %s", statementNames[id], p.name))
 		}
 	}
 	return strings.ReplaceAll(found.text, schemaMark, schema), arguments
 }
 
-func expandStatement(key statementKey) statement {
-	text := statementTexts[key.dialect][key.id] // The dialect was validated.
-	// The name of the schema is filled in later, because it may look like a parameter.
-	text = strings.ReplaceAll(text, "$schema", schemaMark)
-	var names []string
-	for _, name := range parameter.FindAllString(text, -1) {
-		names = append(names, name[1:])
+func expandStatement(key statementKey) (expanded statement) {
+	withPlaceholders := func(text string, row int) string {
+		return parameter.ReplaceAllStringFunc(text, func(name string) string {
+			expanded.placeholders = append(expanded.placeholders, placeholder{row, name[1:]})
+			if key.dialect != PostgreSQL {
+				return "?"
+			}
+			return fmt.Sprint("$", len(expanded.placeholders))
+		})
 	}
-	text = repeatedPart.ReplaceAllStringFunc(text, func(part string) string {
-		return strings.Repeat(", "+strings.Trim(part, "{}"), key.rows)[2:]
-	})
-	number := 0
-	text = parameter.ReplaceAllStringFunc(text, func(string) string {
-		if key.dialect != PostgreSQL {
-			return "?"
-		}
-		number++
-		return fmt.Sprint("$", number)
-	})
-	return statement{text, names}
+	// The dialect was validated. The name of the schema is filled in later, because it may look like a parameter.
+	before, rest, isRepeated := strings.Cut(strings.ReplaceAll(statementTexts[key.dialect][key.id], "$schema", schemaMark), "{")
+	part, after, _ := strings.Cut(rest, "}")
+	before = withPlaceholders(before, 0)
+	var parts []string
+	for row := 0; isRepeated && row < key.rows; row++ {
+		parts = append(parts, withPlaceholders(part, row))
+	}
+	expanded.text = before + strings.Join(parts, ", ") + withPlaceholders(after, 0)
+	return expanded
 }

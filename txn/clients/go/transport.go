@@ -40,6 +40,8 @@ const (
 	requestTimeout = 3 * time.Second
 	// longRequestTimeout is for calls that may create a topic or a group.
 	longRequestTimeout = 15 * time.Second
+	// downloadTimeout lets the largest response arrive on a slow link. Pings detect a dead one.
+	downloadTimeout = 5 * time.Minute
 	// maxResponseBytes is above gRPC's default of 4 MiB, which a body alone may take.
 	maxResponseBytes = 16 << 20
 )
@@ -196,9 +198,16 @@ func (t *transport) callWithHeaders(
 }
 
 // receive returns no message and no error if the poll ends empty.
-func (t *transport) receive(ctx context.Context, request *wire.ReceiveMessageRequest, headers ...string) ([]*wire.Message, error) {
-	ctx, cancel := t.callContext(ctx, request.LongPollingTimeout.AsDuration()+requestTimeout, headers...)
+func (t *transport) receive(ctx context.Context, request *wire.ReceiveMessageRequest, headers ...string) (_ []*wire.Message, err error) {
+	ctx, cancel := t.callContext(ctx, downloadTimeout, headers...)
 	defer cancel()
+	timeout := request.LongPollingTimeout.AsDuration() + requestTimeout
+	silence := time.AfterFunc(timeout, cancel)
+	defer func() {
+		if silence.Stop(); grpcstatus.Code(err) == codes.Canceled {
+			err = fmt.Errorf("no broker at %s has responded within %s: %w", t.address, timeout, err)
+		}
+	}()
 	stream, err := t.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, servicePath+"ReceiveMessage")
 	if err != nil {
 		return nil, err
@@ -219,6 +228,8 @@ func (t *transport) receive(ctx context.Context, request *wire.ReceiveMessageReq
 			// The broker takes the messages of a broken stream back.
 			return nil, err
 		case response.GetStatus() != nil:
+			// The status precedes the messages.
+			silence.Stop()
 			status = response.GetStatus()
 		case response.GetMessage() != nil:
 			messages = append(messages, response.GetMessage())
@@ -243,6 +254,12 @@ func requireOK(status *wire.Status) error {
 		return statusError{status}
 	}
 	return nil
+}
+
+// isRejection is true if the broker will reject the same call again, until somebody changes a user, a topic or a group.
+func isRejection(err error) bool {
+	var response statusError
+	return errors.As(err, &response) && !isBrokerOutage(err) && response.status.GetCode() != wire.Code_TOO_MANY_REQUESTS
 }
 
 // isBrokerOutage is true for a transient failure, and false for a rejection.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 
 	"checkback.example/checkback"
 	"github.com/jackc/pgx/v5"
@@ -55,11 +56,23 @@ func (t txAdapter) Rollback(ctx context.Context) error { return t.tx.Rollback(ct
 
 type poolAdapter struct{ pool *pgxpool.Pool }
 
-var isolationLevels = map[sql.IsolationLevel]pgx.TxIsoLevel{
-	sql.LevelReadUncommitted: pgx.ReadUncommitted,
-	sql.LevelReadCommitted:   pgx.ReadCommitted,
-	sql.LevelRepeatableRead:  pgx.RepeatableRead,
-	sql.LevelSerializable:    pgx.Serializable,
+// txOptions saves two round trips. pgx sends a query without arguments as one request, which may have several statements.
+func txOptions(options checkback.TxOptions) pgx.TxOptions {
+	begin := "BEGIN"
+	if options.Isolation != sql.LevelDefault {
+		begin += " ISOLATION LEVEL " + options.Isolation.String()
+	}
+	if options.AfterBegin == "" {
+		return pgx.TxOptions{BeginQuery: begin}
+	}
+	return pgx.TxOptions{BeginQuery: begin + "; " + options.AfterBegin, CommitQuery: options.BeforeCommit + "; COMMIT"}
+}
+
+// handlerTx rolls back if a handler commits.
+type handlerTx struct{ pgx.Tx }
+
+func (t handlerTx) Commit(ctx context.Context) error {
+	return errors.Join(errors.New("checkback: a handler must not commit: return nil instead"), t.Rollback(ctx))
 }
 
 func (p poolAdapter) Transact(ctx context.Context, options checkback.TxOptions, body func(pgx.Tx, checkback.TxAdapter) error) error {
@@ -81,8 +94,7 @@ func (p poolAdapter) Transact(ctx context.Context, options checkback.TxOptions, 
 			_ = conn.Close(ctx)
 		}
 	}()
-	isolation := pgx.TxOptions{IsoLevel: isolationLevels[options.Isolation]}
-	return pgx.BeginTxFunc(ctx, conn, isolation, func(tx pgx.Tx) error { return body(tx, txAdapter{tx}) })
+	return pgx.BeginTxFunc(ctx, conn, txOptions(options), func(tx pgx.Tx) error { return body(handlerTx{tx}, txAdapter{tx}) })
 }
 
 func (p poolAdapter) DiscardIdle() { p.pool.Reset() }

@@ -1,7 +1,7 @@
 -- The inbox's statements on PostgreSQL. docs/reference/sql-contract.md says when each one runs.
 -- Each file names every statement once. The word `none` in place of the SQL says that this database does not need it.
 -- `$schema` is the result of `schema`, and any other `$name` is a parameter. A part in braces is repeated for each message,
--- with commas between.
+-- with commas between. A parameter outside the braces has one value.
 -- Without NO LOAD BALANCE, Pgpool-II may send a query to a standby that lags.
 
 -- name: only_schema
@@ -37,17 +37,17 @@ OR EXISTS (SELECT FROM $schema.checkback_schema s WHERE to_jsonb(s) ->> 'allow_f
 FROM current_setting('synchronous_standby_names') AS names, pg_is_in_recovery() AS is_standby
 WHERE is_standby OR names <> ''
 
--- name: begin
--- The settings end with the transaction. A timeout that is shorter already stays.
-/*NO LOAD BALANCE*/ SELECT set_config(name, least(nullif(extract(epoch FROM current_setting(name)::interval) * 1000, 0),
-        CAST($timeout_ms AS bigint))::bigint::text, true),
-    set_config('synchronous_commit',
-        CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)
-FROM (VALUES ('statement_timeout'), ('idle_in_transaction_session_timeout')) AS timeouts (name)
-
 -- name: insert
+-- The condition runs once, before the first row. Its settings end with the transaction, and a timeout that is shorter already stays.
 INSERT INTO $schema.checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
-VALUES {($subscription_id, $now_ms, $born_ms, $row_key, $message_id)} ON CONFLICT (row_key) DO NOTHING
+SELECT * FROM (VALUES {(CAST($subscription_id AS bigint), CAST($now_ms AS bigint), CAST($born_ms AS bigint),
+    CAST($row_key AS bytea), CAST($message_id AS bytea))}) AS new_rows
+WHERE 3 = (SELECT cardinality(set_config('synchronous_commit',
+        CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)
+    || ARRAY(SELECT set_config(name, least(nullif(extract(epoch FROM current_setting(name)::interval) * 1000, 0),
+            CAST($timeout_ms AS bigint))::bigint::text, true)
+        FROM (VALUES ('statement_timeout'), ('idle_in_transaction_session_timeout')) AS timeouts (name))))
+ON CONFLICT (row_key) DO NOTHING
 
 -- name: retain
 UPDATE $schema.checkback_inbox SET born_ms = $born_ms WHERE row_key = $row_key AND born_ms < $born_ms
@@ -73,6 +73,9 @@ CLOSE checkback_handler
 
 -- name: select
 /*NO LOAD BALANCE*/ SELECT row_key FROM $schema.checkback_inbox WHERE row_key IN ({$row_key})
+
+-- name: begin
+none
 
 -- name: end
 none

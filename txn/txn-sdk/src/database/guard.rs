@@ -112,7 +112,8 @@ impl ConnectionGuard {
     pub(super) async fn set_server_timeout(&mut self, limit: Duration) -> Result<(), DatabaseError> {
         self.has_server_timeout = true;
         self.statement_timeout = self.statement_timeout.max(limit + RESPONSE_TIMEOUT);
-        let query = Query::new(Statement::Begin).bind("timeout_ms", limit.as_millis() as i64);
+        let statement = if self.engine() == Engine::Postgres { Statement::LimitHandler } else { Statement::Begin };
+        let query = Query::new(statement).bind("timeout_ms", limit.as_millis() as i64);
         self.run_within(RESPONSE_TIMEOUT, query).await.map(drop)
     }
 

@@ -47,7 +47,7 @@ func (c command) run() error {
 		}
 		return c.db.consume(c)
 	case "close-consumer":
-		return closeConsumer()
+		return lastConsumer.Load().close()
 	case "migrate":
 		return errors.Join(c.migrate(), c.migrate())
 	case "book":

@@ -22,8 +22,13 @@ var allowed sync.Map
 
 var conflictRuns atomic.Int32
 
-// closeConsumer stops the consumer that was started last.
-var closeConsumer func() error
+type runningConsumer struct {
+	isReady func() bool
+	close   func() error
+}
+
+// lastConsumer is the consumer that was started last.
+var lastConsumer atomic.Pointer[runningConsumer]
 
 func openInbox[T any](c command, newInbox func(database, checkback.InboxConfig) (*checkback.Inbox[T], error)) (*checkback.Inbox[T], error) {
 	config := checkback.InboxConfig{Group: c.key, Timeout: c.handlerTimeout()}
@@ -94,7 +99,7 @@ func (c command) startAtLeastOnceConsumer() error {
 	if err != nil {
 		return err
 	}
-	c.runUntilClosed(consumer.Close, func(ctx context.Context) {
+	c.runUntilClosed(consumer.Ready, consumer.Close, func(ctx context.Context) {
 		consumer.Run(ctx, func(ctx context.Context, delivery checkback.Delivery) error {
 			return obeyWithoutTransaction(ctx, delivery, effectOf(delivery, config.Tags))
 		})
@@ -130,7 +135,7 @@ func startConsumer[T any](
 		}
 		go second.Run(c.ctx, handleOne)
 	}
-	c.runUntilClosed(consumer.Close, func(ctx context.Context) {
+	c.runUntilClosed(inbox.Ready, consumer.Close, func(ctx context.Context) {
 		if config.BatchSize > 0 {
 			consumer.RunBatches(ctx, handleAll)
 		} else {
@@ -140,17 +145,17 @@ func startConsumer[T any](
 	return nil
 }
 
-func (c command) runUntilClosed(closeAfterRun func() error, run func(context.Context)) {
+func (c command) runUntilClosed(isReady func() bool, closeAfterRun func() error, run func(context.Context)) {
 	ctx, cancel := context.WithCancel(c.ctx)
 	closed := make(chan error)
 	go func() {
 		run(ctx)
 		closed <- closeAfterRun()
 	}()
-	closeConsumer = func() error {
+	lastConsumer.Store(&runningConsumer{isReady, func() error {
 		cancel()
 		return <-closed
-	}
+	}})
 }
 
 // effectOf shows which handler ran.

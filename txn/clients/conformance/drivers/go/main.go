@@ -63,6 +63,8 @@ func (c command) respond() {
 	switch c.name {
 	case "record":
 		response, err = c.record()
+	case "is-ready":
+		response = fmt.Sprint(lastConsumer.Load().isReady())
 	case "misuse":
 		response, err = c.misuse()
 	default:

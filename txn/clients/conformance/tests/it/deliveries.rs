@@ -65,6 +65,7 @@ test_rows!(pooled_connection_keeps_no_timeout_of_the_inbox:
     python_sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
     python_django_on_mysql(PYTHON_DJANGO, MySql),
 );
+on_postgres!(handler_commits_durably_and_keeps_a_shorter_timeout: rust(RUST, Postgres));
 on_postgres!(messages_behind_a_slow_handler_go_to_another_consumer: rust(RUST, Postgres));
 on_postgres!(slow_topic_does_not_starve_a_quick_one);
 on_postgres!(message_that_kills_its_process_becomes_the_only_dead_letter);
@@ -211,6 +212,19 @@ async fn pooled_connection_keeps_no_timeout_of_the_inbox(variant: Variant, kind:
     // Django closes its connection instead, and the server ends that session a moment later.
     eventually("a rollback restores it, too", async || equal(deployment.database.texts(SHORTENED).await, [""; 0]))
         .await;
+}
+
+async fn handler_commits_durably_and_keeps_a_shorter_timeout(variant: Variant, kind: DatabaseKind) {
+    const SETTINGS: &str = "INSERT INTO effects SELECT name || '=' || setting FROM pg_settings WHERE name IN ('synchronous_commit', 'statement_timeout')";
+    let deployment = start(kind).await;
+    let database = &deployment.database;
+    for setting in ["synchronous_commit = off", "statement_timeout = 50000"] {
+        database.execute(&format!("ALTER DATABASE {} SET {setting}", database.name)).await;
+    }
+    deployment.send(Message::new(TOPIC, "0").property("finally", SETTINGS)).await;
+    let _service = deployment.consumer(variant, "consume timeout=60").await;
+    let expected = ["0", "statement_timeout=50000", "synchronous_commit=on"].map(str::to_owned).to_vec();
+    eventually("the handler has run", async || equal(&database.effects().await, &expected)).await;
 }
 
 async fn messages_behind_a_slow_handler_go_to_another_consumer(variant: Variant, kind: DatabaseKind) {

@@ -96,7 +96,8 @@ class _Transaction:
         if "{" not in statement:
             return statement.replace("$schema.", prefix), rows[0] if rows and "$" in statement else {}
         parameters = {f"{key}_{index}": value for index, row in enumerate(rows) for key, value in row.items()}
-        return _sql.repeat(statement, len(rows)).replace("$schema.", prefix), parameters
+        # A parameter outside the braces has the value of the first row.
+        return _sql.repeat(statement, len(rows)).replace("$schema.", prefix), {**rows[0], **parameters}
 
 
 @dataclass(eq=False)
@@ -146,9 +147,10 @@ class Database:
         call.may_be_outage = False
         call.expires_at = time.monotonic() + _STEP_TIMEOUT_S
         async with self._transaction(call) as transaction:
-            await self._begin(transaction)
+            timeout = {"timeout_ms": math.ceil(self.timeout_s * 1000)}
+            await self._begin(transaction, timeout)
             call.is_inserting = True
-            inserted = await transaction.write("insert", *rows)
+            inserted = await transaction.write("insert", {**rows[0], **timeout}, *rows[1:])
             call.is_inserting = False
             if inserted < 0:
                 raise SetupError("the connection reports no row counts: the inbox cannot run in a pipeline")
@@ -195,16 +197,13 @@ class Database:
                 )
             return str(found[0][0])
 
-    async def _begin(self, transaction: _Transaction) -> None:
-        timeout = {"timeout_ms": math.ceil(self.timeout_s * 1000)}
+    async def _begin(self, transaction: _Transaction, timeout: Parameters) -> None:
         # SET TRANSACTION must be the first statement on PostgreSQL, and directly precede the first write on MySQL.
         if transaction.dialect == "mysql":
             await transaction.sql.run_after_end(inbox_statements("mysql")["end"])
             await transaction.write("begin", timeout)
         if self.isolation and transaction.dialect != "sqlite":
             await transaction.sql.write(f"SET TRANSACTION ISOLATION LEVEL {self.isolation}", {})
-        if transaction.dialect == "postgres":
-            await transaction.write("begin", timeout)
 
     async def _run_handler(
         self, call: Call, transaction: _Transaction, rows: Sequence[Parameters], handler: Callable[[Any], object]

@@ -133,7 +133,7 @@ def repeat(statement: str, count: int) -> str:
     def copies(part: re.Match[str]) -> str:
         return ", ".join(replace_parameters(part[1], rf"$\1_{index}") for index in range(count))
 
-    return re.sub(r"\{(.*?)\}", copies, statement)
+    return re.sub(r"(?s)\{(.*?)\}", copies, statement)
 
 
 @lru_cache

@@ -417,3 +417,6 @@ none
 
 -- name: end_inbox_probe
 none
+
+-- name: limit_handler
+none

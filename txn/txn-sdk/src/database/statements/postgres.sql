@@ -15,6 +15,14 @@ BEGIN ISOLATION LEVEL REPEATABLE READ;
 -- name: begin_serializable
 BEGIN ISOLATION LEVEL SERIALIZABLE;
 
+-- name: limit_handler
+-- These are the settings of the shared `insert`. They end with the transaction, and a timeout that is shorter already stays.
+/*NO LOAD BALANCE*/ SELECT set_config(name, least(nullif(extract(epoch FROM current_setting(name)::interval) * 1000, 0),
+        CAST($timeout_ms AS bigint))::bigint::text, true),
+    set_config('synchronous_commit',
+        CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)
+FROM (VALUES ('statement_timeout'), ('idle_in_transaction_session_timeout')) AS timeouts (name)
+
 -- name: probe_transaction
 SAVEPOINT checkback_probe; RELEASE SAVEPOINT checkback_probe;
 

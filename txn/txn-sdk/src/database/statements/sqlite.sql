@@ -346,3 +346,6 @@ none
 
 -- name: select_earlier_keys
 none
+
+-- name: limit_handler
+none

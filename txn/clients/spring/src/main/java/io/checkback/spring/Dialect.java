@@ -4,7 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
 import java.io.UncheckedIOException;
-import java.util.Collections;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
@@ -17,11 +17,13 @@ enum Dialect {
     POSTGRESQL("postgres.sql"),
     MYSQL("mysql.sql");
 
-    private static final Pattern REPEATED_PART = Pattern.compile("\\{(.*)}");
     private static final Pattern PARAMETER = Pattern.compile("\\$(?!schema\\b)(\\w+)");
 
-    /** A statement with JDBC's placeholders, and the names of one row's parameters. */
-    record Sql(String text, List<String> parameters) {
+    /** Names a value of a row. Outside the repeated part, that is the first row. */
+    record Placeholder(int row, String name) {}
+
+    /** A statement with JDBC's placeholders. */
+    record Sql(String text, List<Placeholder> placeholders) {
         String in(String quotedSchema) {
             return text.replace("$schema", quotedSchema);
         }
@@ -57,10 +59,23 @@ enum Dialect {
         return statements.computeIfAbsent(new Key(name, rows), key -> {
             var template = templates.get(name);
             Assert.state(template != null, () -> this + " does not need the statement " + name.nameInFile());
-            var parameters = PARAMETER.matcher(template).results().map(found -> found.group(1)).toList();
-            var text = REPEATED_PART.matcher(PARAMETER.matcher(template).replaceAll("?"))
-                    .replaceAll(part -> String.join(", ", Collections.nCopies(rows, part.group(1))));
-            return new Sql(text, parameters);
+            var parts = template.split("[{}]", -1);
+            var placeholders = new ArrayList<Placeholder>();
+            var text = new StringBuilder(withPlaceholders(parts[0], 0, placeholders));
+            if (parts.length > 1) {
+                for (int row = 0; row < rows; row++) {
+                    text.append(row == 0 ? "" : ", ").append(withPlaceholders(parts[1], row, placeholders));
+                }
+                text.append(withPlaceholders(parts[2], 0, placeholders));
+            }
+            return new Sql(text.toString(), List.copyOf(placeholders));
+        });
+    }
+
+    private static String withPlaceholders(String part, int row, List<Placeholder> placeholders) {
+        return PARAMETER.matcher(part).replaceAll(found -> {
+            placeholders.add(new Placeholder(row, found.group(1)));
+            return "?";
         });
     }
 }

@@ -189,9 +189,10 @@ final class InboxDatabase {
     private boolean insertAndHandle(InboxCall call, JdbcTemplate jdbc, List<InboxRow> rows, Runnable handler, Duration timeout) {
         if (database.dialect() == Dialect.MYSQL) {
             runAfterEnd(jdbc.execute((Connection it) -> it), Dialect.MYSQL.statement(InboxStatement.END, 0).text());
+            execute(jdbc, InboxStatement.BEGIN, List.of(Map.of("timeout_ms", timeout.toMillis())));
         }
-        execute(jdbc, InboxStatement.BEGIN, List.of(Map.of("timeout_ms", timeout.toMillis())));
         var parameters = parametersOf(rows);
+        parameters.get(0).put("timeout_ms", timeout.toMillis());
         call.isInserting = true;
         int inserted = execute(jdbc, InboxStatement.INSERT, parameters);
         call.isInserting = false;
@@ -370,17 +371,17 @@ final class InboxDatabase {
 
     private static void bind(PreparedStatement statement, Dialect.Sql sql, List<Map<String, Object>> rows) throws SQLException {
         int index = 0;
-        for (var row : rows) {
-            for (var name : sql.parameters()) {
-                if (row.get(name) instanceof Long number) {
-                    statement.setLong(++index, number);
-                } else {
-                    var bytes = (byte[]) row.get(name);
-                    if (bytes == null && !row.containsKey(name)) {
-                        throw new IllegalStateException("no value is named " + name + " in " + sql.text());
-                    }
-                    statement.setBytes(++index, bytes);
+        for (var placeholder : sql.placeholders()) {
+            var row = rows.get(placeholder.row());
+            var name = placeholder.name();
+            if (row.get(name) instanceof Long number) {
+                statement.setLong(++index, number);
+            } else {
+                var bytes = (byte[]) row.get(name);
+                if (bytes == null && !row.containsKey(name)) {
+                    throw new IllegalStateException("no value is named " + name + " in " + sql.text());
                 }
+                statement.setBytes(++index, bytes);
             }
         }
     }

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.checkback.spring.Dialect.Placeholder;
 import java.util.EnumSet;
 import java.util.List;
 import java.util.Map;
@@ -18,8 +19,16 @@ class InboxStatementTest {
     @Test
     void fileOfEachDatabaseLoads() {
         for (var dialect : Dialect.values()) {
-            assertEquals(List.of("row_key"), dialect.statement(InboxStatement.SELECT, 1).parameters(), dialect.name());
+            var placeholders = dialect.statement(InboxStatement.SELECT, 1).placeholders();
+            assertEquals(List.of(new Placeholder(0, "row_key")), placeholders, dialect.name());
         }
+    }
+
+    @Test
+    void parameterOutsideTheRepeatedPartHasOneValue() {
+        var placeholders = Dialect.POSTGRESQL.statement(InboxStatement.INSERT, 2).placeholders();
+        var last = List.of(new Placeholder(1, "message_id"), new Placeholder(0, "timeout_ms"));
+        assertEquals(last, placeholders.subList(9, placeholders.size()));
     }
 
     @Test

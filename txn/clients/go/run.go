@@ -1,0 +1,78 @@
+// A received message, and the messages that must be handled with it or after it.
+
+package checkback
+
+import (
+	"slices"
+	"time"
+
+	"checkback.example/checkback/internal/wire"
+)
+
+// task is a received message, and what has become of it.
+type task[T any] struct {
+	delivery Delivery
+	// system has the receipt handle. Only the reporter uses it, because a renewal may replace the handle.
+	system  *wire.SystemProperties
+	renewAt time.Time
+	// defect says why the message cannot be handled.
+	defect error
+	// database is nil if the message has a defect, or needs no transaction.
+	database *database[T]
+	row      inboxRow
+	// maxBatchSize shrinks when a batch with this message fails.
+	maxBatchSize int
+	outcome      outcome
+	err          error
+	returnDelay  time.Duration
+}
+
+// run has the unfinished messages of one receive and order key, in their order. A message without a key is a run by itself.
+// The broker delivers no second run of a key, so different runs never wait for each other.
+type run[T any] struct {
+	tasks []*task[T]
+	// taken counts its first tasks, which are in a batch.
+	taken int
+	// isBusy means that it came with several messages, so the broker probably has more of its key.
+	isBusy   bool
+	queuedAt time.Time
+}
+
+// newRuns divides the tasks of a receive. An ordered consumer has a run for each queue.
+func newRuns[T any](tasks []*task[T], isOrdered bool) (runs []*run[T]) {
+	byKey := map[any]*run[T]{}
+	for _, t := range tasks {
+		var key any = t.delivery.OrderKey
+		if isOrdered {
+			key = t.system.GetQueueId()
+		}
+		if earlier := byKey[key]; earlier != nil && key != "" {
+			earlier.tasks = append(earlier.tasks, t)
+			earlier.isBusy = true
+		} else {
+			byKey[key] = &run[T]{tasks: []*task[T]{t}}
+			runs = append(runs, byKey[key])
+		}
+	}
+	return runs
+}
+
+// batch has the runs whose taken tasks share a transaction.
+type batch[T any] []*run[T]
+
+func (b batch[T]) tasks() (tasks []*task[T]) {
+	for _, r := range b {
+		tasks = append(tasks, r.tasks[:r.taken]...)
+	}
+	return tasks
+}
+
+func (b batch[T]) hasBusyRun() bool {
+	return slices.ContainsFunc(b, func(r *run[T]) bool { return r.isBusy })
+}
+
+// commit is a batch whose transaction has reported success, and is not confirmed yet.
+type commit[T any] struct {
+	batch  batch[T]
+	result commitResult
+}
