@@ -173,12 +173,13 @@ impl UserTable {
         let enabled = user.filter(|user| user.is_enabled());
         let try_key =
             |key: Option<&SigningKey>| std::hint::black_box(fits(key.unwrap_or(&*PLACEHOLDER_KEY))) && key.is_some();
-        let verified = try_key(enabled.map(|user| &user.key)) || {
-            let now = now();
-            try_key(enabled.and_then(|user| user.valid_previous_key(now)).map(|previous| &previous.key))
-        };
+        let previous = enabled.and_then(|user| user.previous_key.as_ref());
+        let is_current = try_key(enabled.map(|user| &user.key));
+        let is_previous = !is_current && try_key(previous.map(|previous| &previous.key));
+        let verified = is_current || (is_previous && previous.is_some_and(|previous| now() < previous.expires_at));
         match user {
             Some(user) if verified => Ok(user),
+            Some(_) if is_previous => Err(Failed(FailureCause::ReplacedSecret)),
             Some(user) if user.is_enabled() => Err(Failed(FailureCause::WrongSignature)),
             Some(_) => Err(Failed(FailureCause::DisabledUser)),
             None => Err(Failed(FailureCause::UnknownUser)),

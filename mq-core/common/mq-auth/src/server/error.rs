@@ -26,6 +26,8 @@ pub enum FailureCause {
     UnknownUser,
     DisabledUser,
     WrongSignature,
+    /// The caller has the secret that the last rotation replaced, and its grace period is over.
+    ReplacedSecret,
 }
 
 impl AuthenticationError {
@@ -38,6 +40,7 @@ impl AuthenticationError {
             Self::Failed(FailureCause::UnknownUser) => "unknown_user",
             Self::Failed(FailureCause::DisabledUser) => "disabled_user",
             Self::Failed(FailureCause::WrongSignature) => "wrong_signature",
+            Self::Failed(FailureCause::ReplacedSecret) => "replaced_secret",
             Self::Expired => "expired",
             Self::Throttled => "throttled",
         }

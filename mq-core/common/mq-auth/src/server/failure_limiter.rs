@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mq_protocol::address::network_of;
 use parking_lot::Mutex;
 
-use super::error::AuthenticationError;
+use super::error::{AuthenticationError, FailureCause};
 
 /// A server closes a connection after this many failed requests.
 pub const MAX_FAILURES_PER_CONNECTION: u32 = 100;
@@ -30,6 +30,9 @@ struct Rate {
 ///
 /// A user that has authenticated from an address is exempt from that address's limit. So a stranger behind the same NAT
 /// delays it only by guessing under its name, and only on new connections.
+///
+/// The use of a replaced secret is not counted. It tests no other secret, and instances that still run with it would
+/// otherwise lock out those that start with the new one.
 #[derive(Debug, Default)]
 pub struct FailureLimiter {
     hasher: RandomState,
@@ -74,7 +77,7 @@ impl FailureLimiter {
                 state.authenticated.clear();
             }
             state.authenticated.insert(user_key);
-        } else {
+        } else if !matches!(outcome, Err(AuthenticationError::Failed(FailureCause::ReplacedSecret))) {
             state.record_failure(user_key, PER_USER, now);
             state.record_failure(address_key, PER_ADDRESS, now);
         }

@@ -13,7 +13,7 @@ use super::keywords::{Action, PolicyType, UserType};
 use super::policy::{Decision, PolicyEntry};
 use super::resource::{Resource, ResourcePattern};
 use super::table::UserTable;
-use super::user::{PreviousKey, User};
+use super::user::User;
 use crate::credentials::Secret;
 use crate::signature::SigningKey;
 
@@ -45,8 +45,7 @@ impl UserTable {
     pub fn update_user(&mut self, info: &UserInfo) -> Result<(), UserError> {
         self.edit_user(&info.username, |user| {
             if let Some(key) = key_of(info.password.as_ref()) {
-                user.key = key;
-                user.previous_key = None;
+                user.replace_key(key, None);
             }
             set_type_and_status(user, info)
         })
@@ -120,14 +119,8 @@ impl UserTable {
     pub fn change_user(&mut self, change: &UserChange, now: UnixMillis) -> Result<(), UserError> {
         self.edit_user(&change.username, |user| {
             if let Some(key) = key_of(change.password.as_ref()) {
-                let expires_at = UnixMillis(now.0.saturating_add_unsigned(change.grace_period_ms));
-                let replaced = std::mem::replace(&mut user.key, key);
-                if change.grace_period_ms == 0 {
-                    user.previous_key = None;
-                } else if replaced != user.key {
-                    // The condition lets a repeated request keep the key that the first one replaced.
-                    user.previous_key = Some(PreviousKey { key: replaced, expires_at });
-                }
+                let grace_end = UnixMillis(now.0.saturating_add_unsigned(change.grace_period_ms));
+                user.replace_key(key, (change.grace_period_ms > 0).then_some(grace_end));
             }
             let merge = |old: &mut Option<u64>, new: Option<u64>| *old = new.or(*old).filter(|limit| *limit > 0);
             merge(&mut user.quotas.messages_per_second, change.quotas.messages_per_second);

@@ -17,6 +17,8 @@ use crate::signature::SigningKey;
 pub(super) const MAX_NAME_BYTES: usize = 128;
 /// Every request searches its user's entries linearly.
 const MAX_ENTRIES: usize = 1_000;
+/// The end of a key that gets no grace period. The present time would keep it valid on a server whose clock is behind.
+const ALREADY_EXPIRED: UnixMillis = UnixMillis(0);
 
 /// A user. Its serialized form has the signing keys, and `Debug` hides them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +37,7 @@ pub struct User {
     pub(super) quotas: Quotas,
 }
 
-/// The key that a rotation has replaced.
+/// The key that a rotation has replaced. It stays after its end, so that its use can be told from a guess.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct PreviousKey {
@@ -118,7 +120,19 @@ impl User {
         }
     }
 
-    pub(super) fn valid_previous_key(&self, now: UnixMillis) -> Option<&PreviousKey> {
+    /// Without `grace_end`, all earlier keys end at once. A repeated call keeps the key that the first one replaced.
+    pub(super) fn replace_key(&mut self, key: SigningKey, grace_end: Option<UnixMillis>) {
+        let replaced = std::mem::replace(&mut self.key, key);
+        if replaced != self.key {
+            self.previous_key = Some(PreviousKey { key: replaced, expires_at: grace_end.unwrap_or(ALREADY_EXPIRED) });
+        } else if grace_end.is_none()
+            && let Some(previous) = &mut self.previous_key
+        {
+            previous.expires_at = ALREADY_EXPIRED;
+        }
+    }
+
+    fn valid_previous_key(&self, now: UnixMillis) -> Option<&PreviousKey> {
         self.previous_key.as_ref().filter(|previous| now < previous.expires_at)
     }
 

@@ -1,9 +1,9 @@
 use std::time::{Duration, Instant};
 
-use mq_auth::{AuthenticationError, FailureCause, FailureLimiter, QuotaLimiter, User};
-use mq_protocol::body::{Quotas, UserChange};
+use mq_auth::{AuthenticationError, AuthenticationRequest, FailureCause, FailureLimiter, QuotaLimiter, User};
+use mq_protocol::body::{Password, Quotas, UserChange};
 
-use crate::{NOW, address, users};
+use crate::{NOW, SECRET, address, users};
 
 const WRONG: Result<(), AuthenticationError> = Err(AuthenticationError::Failed(FailureCause::WrongSignature));
 
@@ -31,6 +31,25 @@ fn known_user_passes_while_its_address_is_throttled() {
     assert_eq!(attempt("alice", Ok(())), Ok(()));
     assert_eq!((0..500).filter(|guess| attempt(&format!("user{guess}"), WRONG) == WRONG).count(), 100);
     assert_eq!(attempt("alice", Ok(())), Ok(()));
+}
+
+#[test]
+fn replaced_secret_is_rejected_and_uses_up_no_guess() {
+    let mut table = users();
+    let change =
+        UserChange { username: "alice".into(), password: Some(Password("new".into())), ..UserChange::default() };
+    table.change_user(&change, NOW).unwrap();
+    let limiter = FailureLimiter::default();
+    let now = Instant::now();
+    let attempt = |password: &str| {
+        let request = AuthenticationRequest::password("alice", password).unwrap();
+        limiter.attempt(address("10.0.0.1"), "alice", now, || table.authenticate(&request, || NOW).map(|_| ()))
+    };
+    for _ in 0..500 {
+        assert_eq!(attempt(SECRET).map_err(AuthenticationError::cause), Err("replaced_secret"));
+    }
+    assert_eq!(attempt("new"), Ok(()));
+    assert_eq!((0..50).filter(|_| attempt("guess") == WRONG).count(), 20);
 }
 
 #[test]

@@ -153,8 +153,11 @@ fn apply_makes_a_changed_user_equal_to_a_new_one() {
         "quotas": {"connections": 5},
         "acl": [{"actions": ["Sub"], "resources": ["Topic:orders", "Group:shop"]}],
     });
-    declare_shop(&changed, "first", before);
-    changed.succeed("user apply @users.json --store @store");
+    // A user keeps the key of its replaced secret, so both begin with the same one.
+    for (operator, fields) in [(&changed, before), (&new, json!({}))] {
+        declare_shop(operator, "first", fields);
+        operator.succeed("user apply @users.json --store @store");
+    }
     changed.succeed("acl allow shop Get Cluster:* --default --store @store");
     let after = json!({"quotas": {"bytesPerSecond": 9}, "acl": [{"actions": ["Pub"], "resources": ["Topic:orders"]}]});
     for operator in [&changed, &new] {
