@@ -24,7 +24,7 @@ use crate::local_broker::LocalBroker;
 use crate::messaging::{self, MessagingHandler};
 use crate::routing::ROUTED_KEY;
 use crate::server::ServerState;
-use crate::transport::{Peer, Responder, read_single_message};
+use crate::transport::{Peer, Responder, discard_request, read_single_message};
 
 /// How long a request waits for the server's task to notice that the node has begun to serve.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -68,7 +68,10 @@ async fn route_messaging(server: Arc<ServerState>, mut request: Request<Body>, p
     let principal = match authenticate_call(&server, broker.as_deref(), &peer, request.headers()).await {
         Ok(principal) => principal,
         Err(rejection) if is_telemetry => return rejection.into_grpc_status().into_http(),
-        Err(rejection) => return rejection.into_response(),
+        Err(rejection) => {
+            Box::pin(discard_request(request.body_mut())).await;
+            return rejection.into_response();
+        }
     };
     // A telemetry stream stays on the replica that the client has dialled. Every other call has one request message.
     if is_telemetry {

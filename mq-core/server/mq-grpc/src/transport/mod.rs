@@ -36,7 +36,7 @@ use tracing::debug;
 
 pub(crate) use self::admission::Admission;
 use self::executor::CallExecutor;
-pub(crate) use self::request_body::{MAX_MESSAGE_BYTES, read_single_message};
+pub(crate) use self::request_body::{MAX_MESSAGE_BYTES, discard_request, read_single_message};
 use self::request_body::{RequestBody, RequestMemory};
 use self::request_budget::RequestBudget;
 use self::response_body::{ResponseBody, ResponseMeter};

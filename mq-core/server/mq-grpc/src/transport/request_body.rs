@@ -25,6 +25,8 @@ pub(super) const MAX_CONNECTION_BYTES: usize = 64 << 20;
 const UNCOUNTED_BYTES: usize = 4 << 10;
 /// Limit of the time in which a request with one message must end, so that a stalled one frees its call and its memory.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Limit of the time for which a rejection waits for the end of its request.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each message of a call follows a flag for compression and its length in four bytes.
 const PREFIX_BYTES: usize = 5;
 
@@ -58,7 +60,7 @@ impl RequestMemory {
     }
 }
 
-/// Each of its frames is one message with its prefix.
+/// Each of its frames is one message with its prefix. After an error it drops the rest of the request, and ends.
 pub(super) struct RequestBody<B> {
     body: B,
     memory: RequestMemory,
@@ -68,11 +70,20 @@ pub(super) struct RequestBody<B> {
     message: Vec<u8>,
     charge: Option<Charge>,
     reservation: Option<OwnedSemaphorePermit>,
+    has_failed: bool,
 }
 
 impl<B> RequestBody<B> {
     pub(super) fn new(body: B, memory: RequestMemory) -> Self {
-        Self { body, memory, unread: Bytes::new(), message: Vec::new(), charge: None, reservation: None }
+        Self {
+            body,
+            memory,
+            unread: Bytes::new(),
+            message: Vec::new(),
+            charge: None,
+            reservation: None,
+            has_failed: false,
+        }
     }
 
     /// Returns the next message, or `None` if it needs another chunk.
@@ -103,6 +114,7 @@ impl<B> RequestBody<B> {
     fn fail(&mut self, status: Status) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         self.message = Vec::new();
         self.charge = None;
+        self.has_failed = true;
         Poll::Ready(Some(Err(status)))
     }
 }
@@ -117,9 +129,15 @@ where
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
+        if this.has_failed {
+            while let Some(Ok(_)) = ready!(Pin::new(&mut this.body).poll_frame(context)) {}
+            return Poll::Ready(None);
+        }
         loop {
-            if let Some(message) = this.assemble()? {
-                return Poll::Ready(Some(Ok(Frame::data(message))));
+            match this.assemble() {
+                Ok(Some(message)) => return Poll::Ready(Some(Ok(Frame::data(message)))),
+                Ok(None) => {}
+                Err(status) => return this.fail(status),
             }
             if this.charge.as_mut().is_some_and(|charge| charge.is_evicted(context)) {
                 let text = "the broker has no room for more incomplete requests, and this was the oldest; retry";
@@ -139,6 +157,13 @@ where
 /// use, because it holds the reservation.
 pub(crate) async fn read_single_message(body: &mut tonic::body::Body) -> Result<Bytes, Status> {
     read_within(body, REQUEST_TIMEOUT).await
+}
+
+/// Drops the [`RequestBody`] of a rejected call as it arrives. HTTP/2 resets a stream whose response ends before its
+/// request, and some clients, such as grpclib, then report the reset instead of the response.
+pub(crate) async fn discard_request(body: &mut tonic::body::Body) {
+    let reading = async { while body.frame().await.is_some() {} };
+    let _ = timeout(DISCARD_TIMEOUT, reading).await;
 }
 
 async fn read_within(body: &mut tonic::body::Body, limit: Duration) -> Result<Bytes, Status> {

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use mq_store::{Clock, ManualClock, SystemClock};
 use mq_test_support::{TIMEOUT, eventually};
 use prost::Message as _;
 use tempfile::TempDir;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tower_service::Service;
@@ -288,7 +289,7 @@ async fn node_certificate_gives_a_call_no_rights() {
 }
 
 #[tokio::test]
-async fn stranger_is_rejected_at_every_replica_before_its_request_arrives() {
+async fn stranger_is_rejected_at_every_replica_although_its_request_never_ends() {
     let certificate = Certificate::new();
     let group = certificate.start_group(&users()).await;
     for replica in [&group.master, &group.slaves[0]] {
@@ -298,6 +299,31 @@ async fn stranger_is_rejected_at_every_replica_before_its_request_arrives() {
         let request = http::Request::post("/apache.rocketmq.v2.MessagingService/SendMessage").body(endless).unwrap();
         let response = timeout(TIMEOUT, channel.call(request)).await.unwrap().unwrap();
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(code(&v2::SendMessageResponse::decode(&bytes[5..]).unwrap().status), Code::Unauthorized);
+    }
+}
+
+/// An earlier response would reset the stream, which some clients report instead of the status.
+#[tokio::test]
+async fn wrong_secret_is_rejected_after_the_end_of_its_request() {
+    let certificate = Certificate::new();
+    let (cluster, _) = certificate.start_broker(&users()).await;
+    let mut channel = certificate.channel(&cluster.address).await.with_credentials(Credentials::new("shop", "wrong"));
+    // A connection without a valid signature has no room for the longer message.
+    for length in [10_u32, 10_000] {
+        let has_ended = Arc::new(AtomicBool::new(false));
+        let signal = has_ended.clone();
+        let frame = |chunk: Vec<u8>| Ok::<_, Status>(Frame::data(Bytes::from(chunk)));
+        let prefix = frame([&[0_u8][..], &length.to_be_bytes()[..]].concat());
+        let rest = stream::once(async move {
+            sleep(Duration::from_millis(100)).await;
+            signal.store(true, Ordering::Relaxed);
+            frame(vec![0; length as usize])
+        });
+        let body = Body::new(StreamBody::new(futures_util::StreamExt::chain(stream::iter([prefix]), rest)));
+        let request = http::Request::post("/apache.rocketmq.v2.MessagingService/SendMessage").body(body).unwrap();
+        let bytes = channel.call(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
+        assert!(has_ended.load(Ordering::Relaxed), "{length}");
         assert_eq!(code(&v2::SendMessageResponse::decode(&bytes[5..]).unwrap().status), Code::Unauthorized);
     }
 }
