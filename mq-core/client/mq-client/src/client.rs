@@ -520,6 +520,7 @@ impl ClientInner {
         // Brokers list a client with the language of its heartbeat.
         let command = Command { language: Language::RUST, ..Command::request(request::HEART_BEAT) };
         let command = command.with_body(body::to_json(&data));
+        let reads = connection.reads();
         match connection.call(command, self.options.request_timeout).await {
             Ok(response) => {
                 let capabilities = response.header::<HeartbeatResponse>().ok().and_then(|header| header.capabilities);
@@ -533,6 +534,10 @@ impl ClientInner {
             }
             Err(error) if error.is_denied() => self.on_heartbeat_denied(connection.address(), &error),
             Err(CallError::Rejected(error)) => tracing::warn!(%error, "a broker rejected the heartbeat"),
+            // The response may wait behind a large message on a slow link. A close would lose that message.
+            Err(CallError::Request(error @ RequestError::Timeout { .. })) if connection.reads() > reads => {
+                tracing::debug!(%error, "a heartbeat is late, but its broker still sends");
+            }
             Err(error) => {
                 connection.close();
                 self.report_outage(connection.address(), &error);

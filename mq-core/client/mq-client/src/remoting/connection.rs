@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -104,6 +104,7 @@ struct ConnectionInner {
     /// Why the server ended the connection without serving any request.
     security_error: OnceLock<RequestError>,
     next_opaque: AtomicI32,
+    reads: AtomicU64,
     pending: Mutex<HashMap<i32, PendingRequest>>,
     write_buffer: Mutex<WriteBuffer>,
     /// The outbox has something for the writer.
@@ -135,6 +136,7 @@ impl Connection {
             credentials: security.signer().cloned(),
             security_error: OnceLock::new(),
             next_opaque: AtomicI32::new(0),
+            reads: AtomicU64::new(0),
             pending: Mutex::default(),
             write_buffer: Mutex::default(),
             filled: Notify::new(),
@@ -188,6 +190,11 @@ impl Connection {
     /// Returns for how long the oldest request has waited for its response. Long polls do not count.
     pub(crate) fn oldest_request_age(&self) -> Option<Duration> {
         self.0.pending.lock().values().filter_map(|waiting| waiting.since).min().map(|since| since.elapsed())
+    }
+
+    /// Returns how often bytes have arrived. It grows during the download of a long response, too.
+    pub(crate) fn reads(&self) -> u64 {
+        self.0.reads.load(Ordering::Relaxed)
     }
 
     pub(crate) fn close_on_drop(self) -> ConnectionCloseGuard {
@@ -363,7 +370,6 @@ async fn write_loop(connection: Connection, mut writer: FrameWriter) {
 
 async fn read_loop(connection: Connection, mut reader: FrameReader, inbound: Weak<dyn InboundHandler>) {
     let shared = &connection.0;
-    let mut has_received = false;
     loop {
         if let Err(error) = take_frames(&connection, &mut reader, &inbound) {
             tracing::warn!(address = %shared.address, %error, "the connection is closed, because the server sent an invalid frame");
@@ -374,10 +380,12 @@ async fn read_loop(connection: Connection, mut reader: FrameReader, inbound: Wea
             () = shared.closed.cancelled() => break,
         };
         match filled {
-            Ok(()) => has_received = true,
+            Ok(()) => {
+                shared.reads.fetch_add(1, Ordering::Relaxed);
+            }
             Err(ReadError::Closed) => break,
             // In TLS 1.3, a server rejects the client's certificate after the client has finished its handshake.
-            Err(ReadError::Io(error)) if !has_received && error.kind() == io::ErrorKind::InvalidData => {
+            Err(ReadError::Io(error)) if connection.reads() == 0 && error.kind() == io::ErrorKind::InvalidData => {
                 connection.close_as_insecure(error.to_string());
                 break;
             }

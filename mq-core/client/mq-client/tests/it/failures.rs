@@ -13,7 +13,7 @@ use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{OffsetResponse, PullMessage, UpdateConsumerOffset};
 use mq_protocol::ids::QueueOffset;
-use mq_test_support::{ScriptedServer, eventually};
+use mq_test_support::{ChunkAction, ChunkSource, Proxy, ScriptedServer, Upstream, eventually};
 use parking_lot::Mutex;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Level};
@@ -62,6 +62,24 @@ async fn a_static_order_keeps_its_queues_and_only_what_belongs_to_an_absent_brok
     }
     let error = producer.send_to_queue(Message::new("T", "x"), &queues[0]).await.expect_err("its broker is away");
     assert!(!error.may_be_stored(), "{error}");
+}
+
+#[tokio::test]
+async fn heartbeat_behind_a_slow_download_does_not_close_the_connection() {
+    let mut broker = ScriptedServer::broker(|command| Some(stored(command).with_body(vec![0_u8; 1_500_000]))).await;
+    // The response takes three seconds.
+    let link = Proxy::with_filter(Upstream::Tcp(broker.address.parse().expect("an address")), || {
+        |_: ChunkSource, chunk: &mut Vec<u8>| ChunkAction::ForwardAfter(Duration::from_micros(2 * chunk.len() as u64))
+    });
+    broker.address = link.address().to_string();
+    let namesrv = ScriptedServer::name_server(&[("a", &broker)]).await;
+    let builder = Producer::builder(&namesrv.address).group("g").send_timeout(TEST_TIMEOUT).client_options(|options| {
+        options.heartbeat_interval = Duration::from_millis(100);
+        options.request_timeout = Duration::from_secs(1);
+    });
+    let producer = builder.build().await.expect("valid");
+    producer.send(Message::new("T", "body")).await.expect("the response arrives");
+    assert_eq!(broker.request_count(request::SEND_MESSAGE_V2), 1);
 }
 
 #[tokio::test]

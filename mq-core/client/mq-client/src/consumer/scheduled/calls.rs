@@ -16,6 +16,8 @@ use crate::message::ReceivedMessage;
 
 /// How long a response may take, besides the time for which the broker holds the request. It includes the download.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A receive may take as long as its messages stay invisible, up to the time in which a frame must arrive.
+const MAX_RECEIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl ClientInner {
     /// Returns the runs, and the messages of all of them.
@@ -25,30 +27,31 @@ impl ClientInner {
         header: &ReceiveMessages,
     ) -> Result<(ReceivedRuns, Vec<ReceivedMessage>), ClientError> {
         let command = Command::request_with(request::RECEIVE_MESSAGES, header);
-        self.call_source(source, &command, Duration::ZERO, |response| decode_received(&source.queue, response)).await
+        let timeout = source.options.invisible_time.clamp(RESPONSE_TIMEOUT, MAX_RECEIVE_TIMEOUT);
+        self.call_source(source, &command, timeout, |response| decode_received(&source.queue, response)).await
     }
 
     /// Returns when a receive may find a message, or after the header's poll time.
     pub(super) async fn await_message(&self, source: &Source, header: &ReceiveMessages) -> Result<(), ClientError> {
         let command = Command::request_with(request::AWAIT_MESSAGE, header);
-        self.call_source(source, &command, Duration::from_millis(header.poll_time), |_| Ok(())).await
+        self.call_source(source, &command, Duration::from_millis(header.poll_time) + RESPONSE_TIMEOUT, |_| Ok(())).await
     }
 
     pub(super) async fn settle(&self, source: &Source, steps: &SettleRequest) -> Result<SettleResponse, ClientError> {
         let command = Command::request(request::SETTLE_MESSAGES).with_body(body::to_json(steps));
         let decode = |response: &Command| serde_json::from_slice(&response.body).map_err(|error| error.to_string());
-        self.call_source(source, &command, Duration::ZERO, decode).await
+        self.call_source(source, &command, RESPONSE_TIMEOUT, decode).await
     }
 
     async fn call_source<T>(
         &self,
         source: &Source,
         command: &Command,
-        hold: Duration,
+        timeout: Duration,
         decode: impl FnOnce(&Command) -> Result<T, String>,
     ) -> Result<T, ClientError> {
         let address = self.address_of(&source.queue, 0).await?;
-        let options = RequestOptions::with_timeout(hold + RESPONSE_TIMEOUT, FailoverRetryPolicy::Always);
+        let options = RequestOptions::with_timeout(timeout, FailoverRetryPolicy::Always);
         let response = self.call_master_with(&address, command, options).await?;
         Ok(decode(&response).map_err(|reason| CallError::unreadable(&address, command.code, reason))?)
     }
