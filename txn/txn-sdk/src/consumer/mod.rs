@@ -19,7 +19,10 @@ mod shard;
 mod subscription;
 mod suspects;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use mq_client::{ReceivedMessage, SecurityOptions, Supervisor};
 
@@ -171,8 +174,15 @@ pub struct ConsumerCounters {
 }
 
 impl ConsumerCounters {
-    /// Returns false once the inbox's database has been unreachable, silent or read-only for three seconds. Use it for a readiness
-    /// check. It is true without an inbox, and on SQLite. With shards, it is true while any of them is available.
+    /// Returns true while the consumer runs, [its database is available](Self::is_database_available), and no broker rejects its
+    /// reads, as for a deleted group or a revoked secret. An unreachable broker changes nothing. Use it for a readiness check.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.counters.is_consuming.load(Ordering::Relaxed) && self.is_database_available()
+    }
+
+    /// Returns false once the inbox's database has been unreachable, silent or read-only for three seconds.
+    /// It is true without an inbox, and on SQLite. With shards, it is true while any of them is available.
     /// After a [panic](ConsumeError::TaskPanicked), it is false for every kind of consumer.
     #[must_use]
     pub fn is_database_available(&self) -> bool {

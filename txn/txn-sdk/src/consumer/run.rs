@@ -222,12 +222,14 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
             };
             while !is_stopping && availability::downtime(&self.shards) < LEAVE_AFTER {
                 self.counters.consumer_stuck_keys.store(consumer.count_stuck_keys() as u64, Ordering::Relaxed);
+                self.counters.is_consuming.store(!consumer.is_rejected(), Ordering::Relaxed);
                 is_stopping = timeout(CHECK_INTERVAL, &mut shutdown).await.is_ok();
             }
             if !is_stopping {
                 tracing::warn!(group = %self.group, "the consumer leaves its group until the database is available");
             }
             self.counters.consumer_stuck_keys.store(0, Ordering::Relaxed);
+            self.counters.is_consuming.store(false, Ordering::Relaxed);
             draining.store(true, Ordering::Relaxed);
             consumer.shut_down().await; // waits for the handlers, and they for the loop in `run_until`
             while !is_stopping && !self.counters().is_database_available() {

@@ -8,7 +8,7 @@ use std::{
     collections::HashSet,
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -47,6 +47,8 @@ pub(crate) struct TxnCounters {
     pub(crate) consumer_failed: Counter,
     pub(crate) consumer_postponed: Counter,
     pub(crate) consumer_stuck_keys: AtomicU64,
+    /// True while the consumer is in its group, and no broker rejects its reads.
+    pub(crate) is_consuming: AtomicBool,
     cleaners: Mutex<Vec<Weak<CleanupLag>>>,
 }
 

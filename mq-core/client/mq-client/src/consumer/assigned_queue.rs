@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::in_flight::{FlowControlLimits, InFlightMessages};
 use super::key_scheduler::KeyScheduler;
+use super::read_status::ReadStatus;
 use crate::message::ReceivedMessage;
 
 /// How long the client relies on a lock after the broker granted it. The broker keeps it for 60 s.
@@ -31,6 +32,7 @@ pub(super) struct AssignedQueue {
     pub(super) dropped: CancellationToken,
     locked_until: Mutex<Option<Instant>>,
     lock_changed: Notify,
+    pub(super) read_status: ReadStatus,
 }
 
 impl AssignedQueue {
@@ -44,6 +46,7 @@ impl AssignedQueue {
             dropped: CancellationToken::new(),
             locked_until: Mutex::new(None),
             lock_changed: Notify::new(),
+            read_status: ReadStatus::default(),
         }
     }
 

@@ -404,6 +404,13 @@ impl PushConsumer {
         self.0.stuck_keys().len() + self.0.sources.stuck_keys()
     }
 
+    /// Returns true from a read that a broker has rejected, for example for a deleted group or a revoked secret, until it accepts
+    /// one again. An unreachable or busy broker changes nothing.
+    #[must_use]
+    pub fn is_rejected(&self) -> bool {
+        self.0.sources.is_any_rejected() || self.0.assigned.lock().values().any(|queue| queue.read_status.is_rejected())
+    }
+
     /// Stops pulling, waits for handlers (up to `drain_timeout`), commits and leaves the group. It waits less than two
     /// seconds for brokers that do not respond.
     pub async fn shut_down(self) {

@@ -16,6 +16,7 @@ mod local_offsets;
 mod orderly;
 mod pull_consumer;
 mod push_consumer;
+mod read_status;
 mod rebalance;
 mod scheduled;
 mod send_back;

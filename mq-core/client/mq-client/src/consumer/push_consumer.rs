@@ -152,6 +152,7 @@ impl PushConsumerInner {
                 () = self.ended(assigned) => return None,
                 pulled = self.pull(assigned, from, *broker_id) => pulled,
             };
+            assigned.read_status.record(&pulled);
             let pause = match pulled {
                 Ok(pulled) => {
                     *broker_id = pulled.suggested_broker;

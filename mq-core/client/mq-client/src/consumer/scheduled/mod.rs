@@ -25,6 +25,7 @@ pub(super) use self::lease::Lease;
 use self::window::{Load, ReceiveWindow};
 use super::builder::PushOptions;
 use super::push_consumer::PushConsumerInner;
+use super::read_status::ReadStatus;
 use crate::route::Route;
 
 /// How a [`PushConsumer`](crate::PushConsumer) consumes from brokers that schedule its deliveries.
@@ -48,6 +49,7 @@ struct Source {
     /// Ends the receives. Messages that were received are still settled.
     closed: CancellationToken,
     stuck_keys: AtomicUsize,
+    read_status: ReadStatus,
 }
 
 /// What the sources of a consumer share.
@@ -71,6 +73,10 @@ impl Sources {
     /// Returns the sum of what the brokers have last reported.
     pub(super) fn stuck_keys(&self) -> usize {
         self.open.lock().values().map(|source| source.stuck_keys.load(Ordering::Relaxed)).sum()
+    }
+
+    pub(super) fn is_any_rejected(&self) -> bool {
+        self.open.lock().values().any(|source| source.read_status.is_rejected())
     }
 }
 
@@ -122,7 +128,13 @@ impl PushConsumerInner {
                 continue;
             }
             let closed = self.stop.child_token();
-            let source = Arc::new(Source { queue: queue.clone(), options, closed, stuck_keys: AtomicUsize::new(0) });
+            let source = Arc::new(Source {
+                queue: queue.clone(),
+                options,
+                closed,
+                stuck_keys: AtomicUsize::new(0),
+                read_status: ReadStatus::default(),
+            });
             open.insert(name, source.clone());
             self.start_source(source);
         }

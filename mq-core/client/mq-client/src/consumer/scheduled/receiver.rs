@@ -69,7 +69,9 @@ impl Receiver {
         let Some(room) = closed.run_until_cancelled(self.wait_for_room()).await else { return Ok(()) };
         self.request.max_messages = u32::try_from(room).unwrap_or(u32::MAX);
         let began = Instant::now();
-        let (runs, messages) = self.consumer.inner().receive(&self.source, &self.request).await?;
+        let received = self.consumer.inner().receive(&self.source, &self.request).await;
+        self.source.read_status.record(&received);
+        let (runs, messages) = received?;
         self.source.stuck_keys.store(runs.stuck_keys, Ordering::Relaxed);
         let count = messages.len();
         self.empty_receives = if count == 0 { self.empty_receives.saturating_add(1) } else { 0 };
