@@ -14,7 +14,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The guarantee of a consumer without an inbox: a handler gets each message **at least once**.
 ///
 /// A message may come again after its handler has succeeded, for example after a crash or a failover. Such a copy may
-/// follow later messages of its order key. The handler must be idempotent. All copies share one [idempotency key](super::Msg::idempotency_key), which you can pass to a partner.
+/// follow later messages of its order key. The handler must be idempotent. All copies share one
+/// [idempotency key](super::Msg::idempotency_key), which you can pass to a partner.
 ///
 /// ```no_run
 /// # use txn_sdk::{Consumer, Msg, Subscription};
