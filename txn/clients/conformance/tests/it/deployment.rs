@@ -104,7 +104,7 @@ impl Deployment {
         }
     }
 
-    async fn create_consumer_group(&self) {
+    pub(super) async fn create_consumer_group(&self) {
         let group = SubscriptionGroupConfig { group_name: CONSUMER_GROUP.into(), ..SubscriptionGroupConfig::default() };
         eventually("the consumer group is created", async || self.admin.put_group(&group).await).await;
     }

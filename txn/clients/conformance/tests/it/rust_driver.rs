@@ -4,7 +4,7 @@
 
 #![allow(clippy::print_stdout, reason = "a driver responds on stdout")]
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::env;
 use std::process::Command;
@@ -14,7 +14,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use mq_test_support::TIMEOUT;
+use mq_test_support::{TIMEOUT, eventually};
 use mq_testkit::any_pool::Engine;
 use mq_testkit::database::DatabaseKind;
 use mq_testkit::service::{RUST_OUTBOX, Variant};
@@ -33,8 +33,8 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use txn_sdk::{
-    Consumer, DeliveryMode, Inbox, Message, Msg, PermanentError, RawBody, RetryAfter, Subscription, Transaction,
-    TxnProducer,
+    ConsumeError, Consumer, ConsumerCounters, DeliveryMode, Inbox, Message, Msg, PermanentError, RawBody, RetryAfter,
+    Subscription, Transaction, TxnProducer,
 };
 
 use super::deployment::{Deployment, GROUP, TOPIC};
@@ -78,7 +78,8 @@ async fn child() -> Result<()> {
         builder = builder.outbox();
     }
     let producer = Box::pin(builder.topics([TOPIC]).send_timeout(TIMEOUT).build()).await?;
-    let driver = Driver { name_server, producer, database: connect(PROXY_VARIABLE).await?, consumer: Cell::new(None) };
+    let driver =
+        Driver { name_server, producer, database: connect(PROXY_VARIABLE).await?, consumers: RefCell::default() };
     // The test harness may have begun a line.
     println!("\nready");
     LocalSet::new().run_until(read_commands(Rc::new(driver))).await
@@ -103,7 +104,14 @@ struct Driver {
     name_server: String,
     producer: TxnProducer<DatabaseConnection>,
     database: DatabaseConnection,
-    consumer: Cell<Option<(CancellationToken, JoinHandle<()>)>>,
+    /// In the order of their starts.
+    consumers: RefCell<Vec<RunningConsumer>>,
+}
+
+struct RunningConsumer {
+    counters: ConsumerCounters,
+    shutdown: CancellationToken,
+    task: JoinHandle<Result<(), ConsumeError>>,
 }
 
 impl Driver {
@@ -114,7 +122,12 @@ impl Driver {
         let options: CaseOptions<'_> = words.map(|word| word.split_once('=').unwrap()).collect();
         let result = match command {
             "resume" | "allow" => return RELEASED.send_modify(|keys| keys.extend([key.to_owned()])),
-            "consume" => self.consume(key, &options),
+            "consume" => self.consume(key, &options).await,
+            "is-ready" => {
+                let is_ready = self.consumers.borrow().last().is_some_and(|consumer| consumer.counters.is_ready());
+                println!("{key} {is_ready}");
+                return;
+            }
             "close-consumer" => self.close_consumer().await,
             _ => Box::pin(self.run_case(command, key, &options)).instrument(request_span(&options)).await,
         };
@@ -204,14 +217,14 @@ impl Driver {
         Ok(savepoint)
     }
 
-    fn consume(&self, group: &str, options: &CaseOptions<'_>) -> Result<()> {
+    async fn consume(&self, group: &str, options: &CaseOptions<'_>) -> Result<()> {
         let tag = options.get("tags").map(|tag| (*tag).to_owned());
         let subscription = tag.as_ref().map_or_else(|| TOPIC.into(), |tag| Subscription::tags(TOPIC, [tag]));
         let handlers = Arc::new(Handlers { tag, reports: options.get("report") == Some(&"true") });
         let builder = Consumer::builder(&self.name_server).group(group);
         if options.get("inbox") == Some(&"false") {
-            return self
-                .run(builder.at_least_once().with_state(handlers).on(subscription, Handlers::call_partner), options);
+            let consumer = builder.at_least_once().with_state(handlers).on(subscription, Handlers::call_partner);
+            return self.run(consumer, options).await;
         }
         let mut inbox = Inbox::new(self.database.clone());
         if let Some(seconds) = options.get("timeout") {
@@ -224,10 +237,15 @@ impl Driver {
                 consumer.on(subscription, async |handlers, tx, delivery| handlers.add_effects(tx, vec![delivery]).await)
             }
         };
-        self.run(consumer, options)
+        self.run(consumer, options).await
     }
 
-    fn run<M: DeliveryMode>(&self, mut consumer: Consumer<M, Arc<Handlers>>, options: &CaseOptions<'_>) -> Result<()> {
+    /// Returns when the consumer is ready, or with the error of its start.
+    async fn run<M: DeliveryMode>(
+        &self,
+        mut consumer: Consumer<M, Arc<Handlers>>,
+        options: &CaseOptions<'_>,
+    ) -> Result<()> {
         if options.get("ordered") == Some(&"true") {
             consumer = consumer.in_order();
         }
@@ -238,15 +256,20 @@ impl Driver {
             consumer = consumer.invisible_time(Duration::from_secs(seconds.parse()?));
         }
         let shutdown = CancellationToken::new();
-        let running = Box::pin(consumer.run_until(shutdown.clone().cancelled_owned()));
-        self.consumer.set(Some((shutdown, spawn_local(async move { running.await.unwrap() }))));
+        let counters = consumer.counters();
+        let task = spawn_local(Box::pin(consumer.run_until(shutdown.clone().cancelled_owned())));
+        eventually("the consumer starts or fails", async || counters.is_ready() || task.is_finished()).await;
+        if task.is_finished() {
+            return Ok(task.await??);
+        }
+        self.consumers.borrow_mut().push(RunningConsumer { counters, shutdown, task });
         Ok(())
     }
 
     async fn close_consumer(&self) -> Result<()> {
-        let (shutdown, running) = self.consumer.take().context("no consumer runs")?;
-        shutdown.cancel();
-        Ok(running.await?)
+        let consumer = self.consumers.borrow_mut().pop().context("no consumer runs")?;
+        consumer.shutdown.cancel();
+        Ok(consumer.task.await??)
     }
 }
 
