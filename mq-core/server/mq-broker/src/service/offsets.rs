@@ -256,8 +256,7 @@ fn clone_topic(broker: &Broker, source: &str, target: &str, topic: &str) -> Resu
         let mut offsets = broker.metadata.offsets.queue_offsets(source, topic);
         // The target has no scheduler that would know the unfinished messages before these offsets.
         for (queue, offset) in &mut offsets {
-            *offset =
-                broker.scheduled_progress(source, topic, *queue).oldest.map_or(*offset, |oldest| oldest.min(*offset));
+            *offset = broker.finished_offset(source, topic, *queue, *offset);
         }
         return broker.redirect(target, topic, &offsets);
     }

@@ -12,7 +12,7 @@ use super::{Operation, PendingResult, Service};
 use crate::broker::dead_letters::unique_key;
 use crate::broker::scheduling::ScheduledSubscription;
 use crate::broker::{Broker, LogRead, Target};
-use crate::delivery::scheduler::{Entry, HandOver, KeyHash, Place, Scheduler, State};
+use crate::delivery::scheduler::{Entry, KeyHash, Place, Scheduler, State};
 use crate::peers::connection::Connection;
 
 impl Service {
@@ -35,13 +35,7 @@ impl Service {
 
     /// Returns an offset before which a scheduler has no unfinished message of a queue. The caller has admitted its client.
     pub(crate) fn oldest_unfinished(&self, query: &QueryConsumerOffset) -> Option<QueueOffset> {
-        let (subscription, source) = self.broker.scheduler_of(&query.consumer_group, &query.topic, query.queue_id)?;
-        let scheduler = &subscription.lock().scheduler;
-        // The scheduler does not know where these messages have come from.
-        if scheduler.keys_without_entries() > 0 || scheduler.hand_over() != HandOver::None {
-            return Some(QueueOffset::ZERO);
-        }
-        scheduler.first_from(Place { source, offset: QueueOffset::ZERO }).map(|(offset, _)| offset)
+        self.broker.oldest_unfinished(&query.consumer_group, &query.topic, query.queue_id)
     }
 }
 

@@ -11,7 +11,7 @@ use rangemap::RangeSet;
 use super::subscription::ScheduledSubscription;
 use crate::broker::Broker;
 use crate::broker::needed::UnfinishedRange;
-use crate::delivery::scheduler::{Change, EntryCounts, Place, Source};
+use crate::delivery::scheduler::{Change, EntryCounts, HandOver, Place, Source};
 
 /// What a scheduler has read of one queue.
 #[derive(Default)]
@@ -43,6 +43,22 @@ impl Broker {
             counts: scheduler.counts(source),
             oldest: scheduler.first_from(Place { source, offset: QueueOffset::ZERO }).map(|(offset, _)| offset),
         }
+    }
+
+    /// Returns an offset before which a scheduler has no unfinished message of a queue. `None`: it has none at all.
+    pub(crate) fn oldest_unfinished(&self, group: &str, topic: &str, queue: QueueId) -> Option<QueueOffset> {
+        let (subscription, source) = self.scheduler_of(group, topic, queue)?;
+        let scheduler = &subscription.lock().scheduler;
+        // The scheduler does not know where these messages have come from.
+        if scheduler.keys_without_entries() > 0 || scheduler.hand_over() != HandOver::None {
+            return Some(QueueOffset::ZERO);
+        }
+        scheduler.first_from(Place { source, offset: QueueOffset::ZERO }).map(|(offset, _)| offset)
+    }
+
+    /// Lowers a group's offset, which a scheduler moves past unfinished messages, to the oldest of those.
+    pub(crate) fn finished_offset(&self, group: &str, topic: &str, queue: QueueId, offset: QueueOffset) -> QueueOffset {
+        self.oldest_unfinished(group, topic, queue).map_or(offset, |oldest| oldest.min(offset))
     }
 
     /// Returns the messages of a group's entries. A dead one has its dead letter instead.

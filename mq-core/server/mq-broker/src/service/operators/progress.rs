@@ -187,7 +187,7 @@ fn time_span(broker: &Broker, group: &str, topic: &str, queue: u32) -> Result<Lo
     let id = QueueId(queue);
     let bounds = broker.log.queue_bounds(topic, id)?;
     let consumed = broker.metadata.offsets.get(group, topic, id).unwrap_or(QueueOffset::ZERO);
-    let consumed = broker.scheduled_progress(group, topic, id).oldest.map_or(consumed, |oldest| oldest.min(consumed));
+    let consumed = broker.finished_offset(group, topic, id, consumed);
     let read = |offset: Option<u64>| -> Result<LogRead<Option<i64>>, ReadError> {
         let Some(offset) = offset.map(QueueOffset).filter(|offset| (bounds.min..bounds.max).contains(offset)) else {
             return Ok(LogRead::Local(None));

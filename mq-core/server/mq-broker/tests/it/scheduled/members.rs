@@ -1,12 +1,14 @@
 //! Which member gets a message: old and new ones, those with other tags, and those that pull.
 
 use mq_protocol::codes::request;
+use mq_protocol::command::Command;
+use mq_protocol::header::{CloneGroupOffset, OffsetResponse};
 use mq_test_support::TIMEOUT;
 
 use super::*;
 use crate::clients::{lock, locked, queue};
 use crate::group::call_ok;
-use crate::harness::{PullBuilder, commit_offset};
+use crate::harness::{PullBuilder, commit_offset, query_offset};
 
 #[tokio::test]
 async fn member_that_does_not_ask_for_order_gets_one_message_of_a_key_at_a_time() {
@@ -154,4 +156,21 @@ async fn topic_is_not_locked_before_the_handed_over_messages_are_finished_even_i
 
     call_ok(&mut client, commit_offset("g", "%RETRY%g", 0, 1)).await;
     eventually("the topic is locked", async || equal(locked(&mut client, "puller", &topic).await, [0])).await;
+}
+
+#[tokio::test]
+async fn cloned_offsets_do_not_pass_a_message_that_is_handed_over() {
+    let (_env, _broker, member, mut client) = start().await;
+    member.send("a0").await;
+    member.fail(&member.expect(&["a0"]).await[0]).await;
+    client.heartbeat("puller", &[], &[("g", "T", "*")]).await;
+    let retries = [queue("broker-a", "%RETRY%g", 0)];
+    assert_eq!(locked(&mut client, "puller", &retries).await, [0]);
+    eventually("the message is handed over", async || equal(client.max_offset("%RETRY%g", 0).await, 1)).await;
+    call_ok(&mut client, commit_offset("g", "T", 0, 1)).await;
+
+    let header = CloneGroupOffset { src_group: "g".into(), dest_group: "heirs".into(), topic: None, offline: None };
+    call_ok(&mut client, Command::request_with(request::CLONE_GROUP_OFFSET, &header)).await;
+    let response = client.call(query_offset("heirs", "T", 0, Some(false))).await;
+    assert_eq!(response.header::<OffsetResponse>().unwrap().offset.0, 0);
 }
