@@ -73,10 +73,7 @@ async fn move_next(broker: &Arc<Broker>, subscription: &Arc<ScheduledSubscriptio
     }
     let messages = ReadMessages::of_entries(broker, subscription, &entries).await;
     let group = subscription.group.clone();
-    let retries = broker.run_blocking(move |broker| -> Result<_, BrokerError> {
-        Ok(broker.metadata.topics.retry(&group, broker.metadata.group(&group)?.retry_queue_nums, broker.clock.now())?)
-    });
-    let retries = retries.await?;
+    let retries = broker.run_blocking(move |broker| broker.pull_retry_topic(&group)).await?;
     broker.log.store.check_reserve(AppendPriority::Delivery, 0)?;
     let mut state = subscription.lock();
     let (mut changes, mut copies) = (Vec::new(), Vec::new());

@@ -164,7 +164,7 @@ fn copy(broker: &Broker, source: &GroupQueue, message: Message) -> Result<Messag
     let store_host = broker.log.store_host;
     let copy = Message { queue_id: QueueId(0), store_host, prepared_transaction_offset: LogOffset::ZERO, ..message };
     let retries = if !is_for_pops {
-        broker.metadata.topics.retry(group, broker.metadata.group(group)?.retry_queue_nums, broker.clock.now())?
+        broker.pull_retry_topic(group)?
     } else if !topic::is_retry(&origin) && broker.metadata.topic(&origin).is_ok() {
         broker.pop_retry_topic(group, &origin)?
     } else {

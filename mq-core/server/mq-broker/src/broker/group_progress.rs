@@ -17,6 +17,8 @@ pub(crate) struct QueueBacklog {
     pub(crate) end: QueueOffset,
     /// The oldest unread message. Popped messages are taken to lie right before `next`.
     pub(crate) oldest: Option<QueueOffset>,
+    /// The oldest message that has an entry in the group's scheduler.
+    pub(crate) oldest_scheduled: Option<QueueOffset>,
     pub(crate) popped: u64,
     /// Retries that are not due, and messages that wait in a scheduler.
     pub(crate) delayed: u64,
@@ -80,7 +82,7 @@ impl Broker {
         let oldest = Some(oldest.max(bounds.min)).filter(|at| *at < bounds.max);
         let popped = popped + scheduled.counts.in_flight;
         let delayed = self.delayed_retries(group, topic, queue_id) + scheduled.counts.waiting;
-        QueueBacklog { next, end: bounds.max, oldest, popped, delayed }
+        QueueBacklog { next, end: bounds.max, oldest, oldest_scheduled: scheduled.oldest, popped, delayed }
     }
 
     /// Returns the offset after the last message that a group received. `position` is its committed offset. A group

@@ -75,11 +75,15 @@ impl QueueLocks {
     /// Returns true if the group consumes in order now. Then its failed messages become dead letters, because a retry
     /// would break the order.
     pub(crate) fn holds_any(&self, group: &str, now: Duration) -> bool {
-        self.groups.lock().get(group).is_some_and(|locks| locks.values().any(|lock| lock.is_live(now)))
+        self.holds(group, now, |_| true)
     }
 
     pub(crate) fn holds_in(&self, group: &str, topic: &str, now: Duration) -> bool {
-        let is_held = |(queue, lock): (&MessageQueue, &QueueLock)| queue.topic == topic && lock.is_live(now);
+        self.holds(group, now, |queue| queue.topic == topic)
+    }
+
+    fn holds(&self, group: &str, now: Duration, is_wanted: impl Fn(&MessageQueue) -> bool) -> bool {
+        let is_held = |(queue, lock): (&MessageQueue, &QueueLock)| is_wanted(queue) && lock.is_live(now);
         self.groups.lock().get(group).is_some_and(|locks| locks.iter().any(is_held))
     }
 

@@ -141,6 +141,11 @@ impl Broker {
         Ok(settings)
     }
 
+    /// Returns the retry topic of a group's pulls. It waits for the disk if it has to create it.
+    pub(crate) fn pull_retry_topic(&self, group: &str) -> Result<Arc<TopicConfig>, BrokerError> {
+        Ok(self.metadata.topics.retry(group, self.metadata.group(group)?.retry_queue_nums, self.clock.now())?)
+    }
+
     /// Returns the retry topic of a group's pops of `topic`. It waits for the disk if it has to create it.
     pub(crate) fn pop_retry_topic(&self, group: &str, topic: &str) -> Result<Arc<TopicConfig>, BrokerError> {
         let name = self.settings.config.pop.retry_topic_kind().topic(topic, group);

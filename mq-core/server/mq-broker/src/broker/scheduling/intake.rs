@@ -14,6 +14,7 @@ use mq_protocol::record::{Message, StoredMessage};
 use mq_store::AppendPriority;
 
 use super::filters::MemberFilters;
+use super::reads::max_copied_bytes;
 use super::subscription::{ScheduledSubscription, SubscriptionState};
 use crate::broker::Broker;
 use crate::broker::dead_letters::RangeRead;
@@ -23,10 +24,8 @@ use crate::delivery::scheduler::{
 };
 use crate::error::{BrokerError, ErrorKind};
 
-/// Limits of one admission, whose changes and copies are one append. A single message may exceed the bytes.
+/// Limit of one admission, whose changes and copies are one append.
 const MAX_ADMITTED: usize = 128;
-const MAX_COPIED_BYTES: u64 = 1 << 20;
-const COPIES_PER_FILE: u64 = 16;
 /// Limits of the entries of one scheduler and of all, at about 300 bytes each. At a limit the group's new messages stay
 /// unread. The second one spares small schedulers, so that no group can stop the others.
 const MAX_ENTRIES: usize = 1_000_000;
@@ -140,8 +139,7 @@ impl<'i> Intake<'i> {
         if batches.is_empty() {
             return Ok(false);
         }
-        let file_bytes = self.broker.log.store.segment_bytes();
-        let merged = merge(&batches, visible, MAX_COPIED_BYTES.min(file_bytes / COPIES_PER_FILE));
+        let merged = merge(&batches, visible, max_copied_bytes(self.broker));
         let wanted: Vec<_> =
             merged.iter().filter(|(source, stored)| self.is_wanted(*source, stored)).copied().collect();
         let arrivals: Vec<_> = wanted.iter().map(|(source, stored)| self.arrival(*source, stored)).collect();

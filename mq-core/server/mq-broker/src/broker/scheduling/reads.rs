@@ -15,6 +15,8 @@ use crate::error::BrokerError;
 /// Limits of the messages that are copied at a time. A single message may exceed the bytes.
 const MAX_COPIES: usize = 256;
 const MAX_COPIED_BYTES: u64 = 1 << 20;
+/// The copies are one append, so they must be a small part of a file of the log.
+const COPIES_PER_FILE: u64 = 16;
 
 pub(crate) enum EntryMessage {
     Found(Box<StoredMessage>),
@@ -27,12 +29,16 @@ pub(crate) enum EntryMessage {
 #[derive(Default)]
 pub(crate) struct ReadMessages(HashMap<Place, EntryMessage>);
 
+pub(super) fn max_copied_bytes(broker: &Broker) -> u64 {
+    MAX_COPIED_BYTES.min(broker.log.store.segment_bytes() / COPIES_PER_FILE)
+}
+
 /// Returns as many of the entries as may be copied at a time.
 pub(crate) fn first_entries<'e>(
     broker: &Broker,
     entries: impl Iterator<Item = (EntryId, &'e Entry)>,
 ) -> Vec<(EntryId, Entry)> {
-    let mut room = MAX_COPIED_BYTES.min(broker.log.store.segment_bytes() / 16);
+    let mut room = max_copied_bytes(broker);
     let fits = |(_, entry): &(EntryId, &Entry)| {
         let has_room = room > 0;
         room = room.saturating_sub(entry.bytes.into());

@@ -155,7 +155,7 @@ fn group_in_topic(broker: &Broker, group: &str, topic: &TopicConfig, queues: u32
             consumer_offset: backlog.next.0,
             delayed: backlog.delayed,
             last_timestamp: time_before(&broker.log, name, id, backlog.next)?.unwrap_or(0),
-            oldest: broker.scheduled_progress(group, name, id).oldest.map(|offset| offset.0),
+            oldest: backlog.oldest_scheduled.map(|offset| offset.0),
             popped: backlog.popped,
             pull_offset: broker.delivered_offset(group, name, id, backlog.next).0,
         };
