@@ -77,14 +77,9 @@ struct QueueStats {
     samples: VecDeque<(Instant, u64)>,
 }
 
-/// The group's offset also passes the purchases that it has only begun.
-fn decided(queue: &QueueProgress) -> u64 {
-    queue.end.0.saturating_sub(queue.lag())
-}
-
 impl QueueStats {
     fn update(&mut self, queues: Vec<QueueProgress>, now: Instant) {
-        let total = queues.iter().map(decided).sum();
+        let total = queues.iter().map(QueueProgress::finished).sum();
         self.queues = queues;
         self.samples.push_back((now, total));
         while self.samples.front().is_some_and(|(at, _)| now.duration_since(*at) > RATE_WINDOW) {
@@ -101,7 +96,7 @@ impl QueueStats {
     /// Purchases are spread evenly over the queues. So each queue has about as many of them ahead as the buyer's own queue.
     fn position(&self, location: &MessageLocation) -> Option<u64> {
         let own = self.queues.iter().find(|queue| queue.queue == *location.queue)?;
-        let ahead = location.offset.saturating_sub(decided(own));
+        let ahead = location.offset.saturating_sub(own.finished());
         let others = self.queues.iter().filter(|queue| queue.queue != *location.queue);
         Some(1 + ahead + others.map(|queue| queue.lag().min(ahead)).sum::<u64>())
     }

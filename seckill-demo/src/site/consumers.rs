@@ -63,7 +63,7 @@ impl ConsumerMonitor {
                 group,
                 online: brokers.iter().map(|(_, known)| known.connection_set.len()).max().unwrap_or(0),
                 waiting: progress.queues.iter().map(QueueProgress::lag).sum(),
-                acknowledged: progress.queues.iter().map(|queue| queue.end.0.saturating_sub(queue.lag())).sum(),
+                acknowledged: progress.queues.iter().map(QueueProgress::finished).sum(),
                 rate: progress.rate,
             });
         }

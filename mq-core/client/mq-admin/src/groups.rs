@@ -57,6 +57,12 @@ impl QueueProgress {
     pub fn lag(&self) -> u64 {
         self.end.0.saturating_sub(self.committed.0) + self.popped + self.delayed
     }
+
+    /// Returns how many messages the group has finished. `committed` also passes those that it has only begun.
+    #[must_use]
+    pub fn finished(&self) -> u64 {
+        self.end.0.saturating_sub(self.lag())
+    }
 }
 
 /// The effect of a reset on one queue.
