@@ -97,14 +97,17 @@ pub(crate) struct Entry {
     pub(crate) error: Option<Arc<str>>,
     /// The limit of the member that got it last, instead of the group's.
     pub(crate) max_retries: Option<u32>,
-    /// How many attempts in a row have ended without a report.
+    /// How many attempts in a row have ended without a report. The one before the last attempt makes it a suspect.
     pub(crate) expiries: u8,
 }
 
 impl Entry {
-    /// Returns true if the message may kill the process that handles it. One crash can have any cause.
+    /// One crash can have any cause.
+    pub(super) const SUSPECT_EXPIRIES: u8 = 2;
+
+    /// Returns true if the message may kill the process that handles it.
     pub(crate) fn is_suspect(&self) -> bool {
-        self.expiries >= 2
+        self.expiries >= Self::SUSPECT_EXPIRIES
     }
 
     pub(crate) fn origin(&self) -> Place {

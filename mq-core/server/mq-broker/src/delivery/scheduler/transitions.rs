@@ -155,10 +155,12 @@ impl Scheduler {
         let mut entry = self.entries[&id].with_state(State::Queued);
         let is_first = entry.key.is_none_or(|key| self.of_key(key).first() == Some(&id));
         if is_first && !is_suspended {
-            if entry.failed_attempts >= entry.max_retries.unwrap_or(0).max(max_retries) {
-                entry.state = State::Exhausted;
-            }
             entry.expiries = entry.expiries.saturating_add(1);
+            match entry.max_retries.unwrap_or(0).max(max_retries).saturating_sub(entry.failed_attempts) {
+                0 => entry.state = State::Exhausted,
+                1 => entry.expiries = entry.expiries.max(Entry::SUSPECT_EXPIRIES),
+                _ => {}
+            }
             entry.failed_attempts = entry.failed_attempts.saturating_add(1);
             entry.error = None;
         }
