@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mq_protocol::body::{SubscriptionGroupConfig, TopicKind};
+use mq_protocol::body::SubscriptionGroupConfig;
 use mq_protocol::delivery::ConsumeOrder;
 use mq_protocol::ids::QueueOffset;
 use mq_protocol::pop::{PopTopicKind, ReceiptHandle, SCHEDULED};
@@ -76,16 +76,7 @@ fn is_asked(broker: &Broker, request: &PopRequest, group: &SubscriptionGroupConf
         KeyOrderSupport::Single => ConsumeOrder::of(group) == Some(ConsumeOrder::Key),
         KeyOrderSupport::Runs => true,
     };
-    // Priorities contradict the order of the log.
-    let is_possible = || {
-        !topic::is_retry(topic)
-            && broker
-                .metadata
-                .topics
-                .get(topic)
-                .is_some_and(|config| TopicKind::from_attribute(&config) != TopicKind::Priority)
-    };
-    is_asked && is_possible()
+    is_asked && !topic::is_retry(topic) && broker.metadata.topics.get(topic).is_some()
 }
 
 /// Returns true if a receive may find a message.

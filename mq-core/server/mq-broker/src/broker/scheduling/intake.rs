@@ -1,12 +1,13 @@
 //! Reads new messages for a scheduler.
 //!
 //! The queues of the topic are merged in the order of the log. So a key keeps its order even if it has moved to another
-//! queue, as it does when queues are added.
+//! queue, as it does when queues are added. A topic with priorities is read from its highest queue instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use mq_protocol::body::TopicKind;
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset};
 use mq_protocol::pop::{MAX_MESSAGES, PopTopicKind};
 use mq_protocol::properties::{MAX_PROPERTIES_BYTES, name};
@@ -26,6 +27,8 @@ use crate::error::{BrokerError, ErrorKind};
 
 /// Limit of one admission, whose changes and copies are one append.
 const MAX_ADMITTED: usize = 128;
+/// The shortest read of a queue. Priorities need short reads, because no message can pass an entry.
+const MIN_READ: usize = 4;
 /// Limits of the entries of one scheduler and of all, at about 300 bytes each. At a limit the group's new messages stay
 /// unread. The second one spares small schedulers, so that no group can stop the others.
 const MAX_ENTRIES: usize = 1_000_000;
@@ -104,12 +107,22 @@ impl<'i> Intake<'i> {
         let _one_at_a_time = subscription.intake.lock().await;
         // A later message of one queue must not pass one that becomes visible in another queue meanwhile.
         let visible = broker.log.store.visible();
-        let unread = subscription.unread(broker, &subscription.lock());
+        let mut unread = subscription.unread(broker, &subscription.lock());
+        let topic = broker.metadata.topics.get(&subscription.topic);
+        let has_priorities = topic.is_some_and(|config| TopicKind::from_attribute(&config) == TopicKind::Priority);
+        let mut messages = (MAX_ADMITTED / unread.len().max(1)).clamp(MIN_READ, MAX_MESSAGES);
+        if has_priorities {
+            unread.reverse();
+            messages = MIN_READ;
+        }
         let mut of_topic = Vec::new();
         let mut failure = None;
         let mut has_read = false;
         for &(source, from) in &unread {
-            match self.read(source, from, unread.len()).await {
+            if has_priorities && !of_topic.is_empty() {
+                break;
+            }
+            match self.read(source, from, messages).await {
                 Ok(batch) if source.kind == PopTopicKind::Normal => of_topic.push(batch),
                 Ok(batch) => has_read |= self.admit(vec![batch], visible).await?,
                 // A damaged queue must not stop the others.
@@ -124,11 +137,10 @@ impl<'i> Intake<'i> {
         }
     }
 
-    async fn read(&self, source: Source, from: QueueOffset, queues: usize) -> Result<QueueBatch, BrokerError> {
+    async fn read(&self, source: Source, from: QueueOffset, messages: usize) -> Result<QueueBatch, BrokerError> {
         let (log, topic) = (&self.broker.log, self.subscription.topic_of(source.kind));
         let bounds = log.queue_bounds(topic, source.queue)?;
         let start = from.max(bounds.min);
-        let messages = (MAX_ADMITTED / queues).clamp(4, MAX_MESSAGES);
         let batch = RangeRead::span(topic, source.queue, start..bounds.max, messages).run_short(self.broker).await?;
         let next = batch.next.unwrap_or(bounds.max);
         Ok(QueueBatch { source, from, messages: batch.messages, next, has_more: next < bounds.max })

@@ -119,3 +119,18 @@ async fn permanent_error_of_an_unscheduled_group_is_a_dead_letter_too() {
     let letter = client.pull(PullBuilder::new("%DLQ%g", 0, 0)).await.remove(0).message;
     assert_eq!(letter.property(name::HANDLER_ERROR), Some("the order is invalid"));
 }
+
+#[tokio::test]
+async fn topic_with_priorities_is_read_from_its_highest_queue_and_retries_by_the_policy() {
+    let (env, _broker, member, _client) = start().await;
+    let mut topic = TopicConfig::new("T", 2, perm::READ_WRITE);
+    topic.attributes.insert("+message.type".into(), "PRIORITY".into());
+    admitted(async || member.service.put_topics(&member.connection, vec![topic.clone()]).await).await.unwrap();
+    member.send_to(0, "x1 x2").await;
+    member.send_to(1, "x3").await;
+    let messages = member.expect(&["x3", "x1", "x2"]).await;
+
+    member.fail(&messages[0]).await;
+    env.clock.advance(FIRST_RETRY);
+    member.expect(&["x3"]).await;
+}
