@@ -25,6 +25,9 @@ const SEEDED_ROUTE_TTL: Duration = Duration::from_secs(1);
 /// Limit of queues for one broker in a static order. A broker does not serve more.
 const MAX_ORDER_QUEUES: u32 = 65_536;
 
+/// The addresses of a broker's members, by their ids.
+type Members = BTreeMap<u64, ByteString>;
+
 /// One topic's queues and brokers.
 #[derive(Debug)]
 pub(crate) struct Route {
@@ -35,14 +38,14 @@ pub(crate) struct Route {
     pub(crate) writable: Vec<Arc<MessageQueue>>,
     /// The queues that can be read, in the order that the allocation needs.
     pub(crate) readable: Vec<Arc<MessageQueue>>,
-    brokers: BTreeMap<String, BTreeMap<u64, ByteString>>,
+    brokers: BTreeMap<String, Members>,
     next_index: AtomicUsize,
     source: TopicRoute,
 }
 
 impl Route {
     fn new(topic: &str, source: TopicRoute, seeded: bool) -> Self {
-        let brokers: BTreeMap<String, BTreeMap<u64, ByteString>> = source
+        let brokers: BTreeMap<String, Members> = source
             .broker_datas
             .iter()
             .map(|broker| {
@@ -149,12 +152,46 @@ fn static_order(text: &str) -> Vec<(&str, u32)> {
     text.split(';').filter_map(read).filter(|(_, queues)| *queues > 0).collect()
 }
 
+/// The brokers of all routes, each with the number of routes that give it these members. Thousands of topics share a few
+/// brokers, so a question about the brokers reads this instead of the routes.
+#[derive(Default)]
+struct RoutedBrokers(BTreeMap<(String, Members), usize>);
+
+impl RoutedBrokers {
+    /// Counts a route in place of those that it replaces.
+    fn replace(&mut self, replaced: impl IntoIterator<Item = Arc<Route>>, route: &Route) {
+        for broker in route.brokers.clone() {
+            *self.0.entry(broker).or_default() += 1;
+        }
+        for broker in replaced.into_iter().flat_map(|route| route.brokers.clone()) {
+            self.0.entry(broker).and_modify(|routes| *routes -= 1);
+        }
+        self.0.retain(|_, routes| *routes > 0);
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &(String, Members)> {
+        self.0.keys()
+    }
+
+    fn are_changed_by(&self, correct: impl Fn(&mut BrokerData)) -> bool {
+        self.iter().any(|(name, members)| {
+            let broker_addrs = members.iter().map(|(id, address)| (*id, address.to_string())).collect();
+            let broker = BrokerData { broker_name: name.clone(), broker_addrs, ..BrokerData::default() };
+            let mut corrected = broker.clone();
+            correct(&mut corrected);
+            corrected != broker
+        })
+    }
+}
+
 /// All routes that this client asked for.
 pub(crate) struct RouteCache {
     name_servers: NameServers,
     known: RwLock<HashMap<ByteString, Arc<Route>>>,
     /// Routes of topics that do not exist yet, made from the topic that new topics inherit from.
     seeded: RwLock<HashMap<ByteString, (Arc<Route>, Instant)>>,
+    /// Follows `known` and `seeded`, and is locked after them.
+    brokers: RwLock<RoutedBrokers>,
     /// Topics that the client keeps looking for, although they may not exist yet.
     wanted: RwLock<BTreeSet<ByteString>>,
     /// Locked before `known` and `seeded`.
@@ -168,6 +205,7 @@ impl RouteCache {
             name_servers,
             known: RwLock::default(),
             seeded: RwLock::default(),
+            brokers: RwLock::default(),
             wanted: RwLock::default(),
             masters: RwLock::default(),
             changes: watch::Sender::new(()),
@@ -238,8 +276,9 @@ impl RouteCache {
             return same.clone();
         }
         let route = Arc::new(Route::new(topic, source, false));
-        known.insert(topic.clone(), route.clone());
-        self.seeded.write().remove(topic);
+        let replaced = known.insert(topic.clone(), route.clone());
+        let assumed = self.seeded.write().remove(topic).map(|(route, _)| route);
+        self.brokers.write().replace(replaced.into_iter().chain(assumed), &route);
         self.changes.send_replace(());
         route
     }
@@ -260,9 +299,8 @@ impl RouteCache {
 
     /// Takes the masters from a name server's list of all brokers. It ignores brokers that no route has.
     pub(crate) fn learn_masters(&self, cluster: &ClusterInfo, epochs: &MasterEpochs) {
-        let routes = self.all();
-        let is_routed =
-            |broker: &&BrokerData| routes.iter().any(|route| route.brokers.contains_key(&broker.broker_name));
+        let routed: BTreeSet<String> = self.brokers.read().iter().map(|(name, _)| name.clone()).collect();
+        let is_routed = |broker: &&BrokerData| routed.contains(&broker.broker_name);
         self.on_report(cluster.broker_addr_table.values().filter(is_routed), epochs);
     }
 
@@ -293,30 +331,29 @@ impl RouteCache {
     }
 
     fn correct_all(&self, correct: impl Fn(&mut BrokerData)) {
+        // While a broker lacks a master, each response of a name server comes here.
+        if !self.brokers.read().are_changed_by(&correct) {
+            return;
+        }
         let mut known = self.known.write();
         let mut seeded = self.seeded.write();
         let known = known.values_mut().map(|route| (route, false));
         for (route, is_seeded) in known.chain(seeded.values_mut().map(|(route, _)| (route, true))) {
             if let Some(corrected) = route.corrected(is_seeded, &correct) {
-                *route = corrected;
+                let replaced = std::mem::replace(route, corrected);
+                self.brokers.write().replace([replaced], route);
             }
         }
     }
 
-    fn all(&self) -> Vec<Arc<Route>> {
-        let known = self.known.read();
-        known.values().chain(self.seeded.read().values().map(|(route, _)| route)).cloned().collect()
-    }
-
     /// Returns the masters of all routes, by broker name.
     pub(crate) fn named_masters(&self) -> BTreeMap<String, ByteString> {
-        let routes = self.all();
-        let masters = routes.iter().flat_map(|route| route.named_masters());
-        masters.map(|(name, address)| (name.to_owned(), address.clone())).collect()
+        let brokers = self.brokers.read();
+        brokers.iter().filter_map(|(name, members)| Some((name.clone(), members.get(&MASTER_ID)?.clone()))).collect()
     }
 
     pub(crate) fn lack_a_master(&self) -> bool {
-        self.all().iter().any(|route| route.lacks_a_master())
+        self.brokers.read().iter().any(|(_, members)| !members.contains_key(&MASTER_ID))
     }
 
     /// Returns a receiver that wakes when a route is new or a replica group has another master.
@@ -360,7 +397,9 @@ impl RouteCache {
         };
         Ok(self.with_newest_masters(source, &epochs, |source| {
             let route = Arc::new(Route::new(&topic, source, true));
-            self.seeded.write().insert(topic, (route.clone(), Instant::now() + SEEDED_ROUTE_TTL));
+            let mut seeded = self.seeded.write();
+            let replaced = seeded.insert(topic, (route.clone(), Instant::now() + SEEDED_ROUTE_TTL));
+            self.brokers.write().replace(replaced.map(|(route, _)| route), &route);
             self.changes.send_replace(());
             route
         }))
@@ -388,14 +427,9 @@ impl RouteCache {
 
     /// Returns the addresses of all brokers of all routes: with `slaves`, or masters only.
     pub(crate) fn addresses(&self, slaves: bool) -> BTreeSet<ByteString> {
-        let known = self.known.read();
-        let seeded = self.seeded.read();
-        let routes = known.values().chain(seeded.values().map(|(route, _)| route));
-        if slaves {
-            routes.flat_map(|route| route.addresses().cloned()).collect()
-        } else {
-            routes.flat_map(|route| route.masters().cloned()).collect()
-        }
+        let brokers = self.brokers.read();
+        let members = brokers.iter().flat_map(|(_, members)| members);
+        members.filter(|(id, _)| slaves || **id == MASTER_ID).map(|(_, address)| address.clone()).collect()
     }
 
     /// Returns the master of a broker from any route that has it. A replica group without one has its last master.
@@ -431,6 +465,22 @@ mod tests {
             });
         }
         route
+    }
+
+    #[test]
+    fn broker_is_listed_once_until_its_last_route_is_replaced() {
+        let route = |has_master| Arc::new(Route::new("T", source(&[("a", 6, has_master)]), false));
+        let mut brokers = RoutedBrokers::default();
+        for _ in 0..100 {
+            brokers.replace(None, &route(false));
+        }
+        assert_eq!(brokers.iter().count(), 1);
+        for _ in 0..99 {
+            brokers.replace([route(false)], &route(true));
+        }
+        assert_eq!(brokers.iter().count(), 2);
+        brokers.replace([route(false)], &route(true));
+        assert_eq!(Vec::from_iter(brokers.iter().map(|(_, members)| members.contains_key(&MASTER_ID))), [true]);
     }
 
     #[test]
