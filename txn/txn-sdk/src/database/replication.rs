@@ -105,6 +105,15 @@ impl SdkPool {
     /// [`DatabaseError::StandbyUnavailable`] while a commit would wait for a standby that is not connected.
     pub(crate) async fn barrier(&self, tx: &mut SqlTransaction) -> Result<ReplicationBarrier, DatabaseError> {
         let name = require_primary(&mut **tx).await?;
+        self.barrier_on(tx, name).await
+    }
+
+    /// Works like [`Self::barrier`], for a transaction whose markers have returned the name of its primary.
+    pub(crate) async fn barrier_on(
+        &self,
+        tx: &mut SqlTransaction,
+        name: String,
+    ) -> Result<ReplicationBarrier, DatabaseError> {
         self.barrier_for(tx, name, None).await
     }
 

@@ -32,6 +32,8 @@ pub enum SqlTransactionPurpose {
     UrgentWrite,
     /// A write that locks no gaps on MySQL.
     Cleanup,
+    /// A relay's batch on PostgreSQL. Its BEGIN also sets the server's timeouts.
+    Batch,
 }
 
 /// The user's pool together with its reserved connections. It connects on demand, and is cheap to clone.
@@ -101,6 +103,14 @@ impl SdkPool {
         self.begin_holding(SqlTransactionPurpose::Write, Vec::from_iter(writer_permit(self).await)).await
     }
 
+    /// Works like [`Self::begin_for_relay`], for the transaction that replaces rows with markers.
+    pub(crate) async fn begin_for_batch(&self) -> Result<SqlTransaction, DatabaseError> {
+        match self.engine() {
+            Engine::Postgres => self.begin(SqlTransactionPurpose::Batch).await,
+            _ => self.begin_for_relay().await,
+        }
+    }
+
     pub(super) fn begin_holding(
         &self,
         purpose: SqlTransactionPurpose,
@@ -130,10 +140,11 @@ impl SdkPool {
         guard: &mut ConnectionGuard,
         purpose: SqlTransactionPurpose,
     ) -> Result<(), DatabaseError> {
-        use SqlTransactionPurpose::{Cleanup, Read, Write};
+        use SqlTransactionPurpose::{Batch, Cleanup, Read, Write};
         let is_mysql = self.engine() == Engine::MySql;
         let statement = match purpose {
             Read => Statement::BeginRead,
+            Batch => Statement::BeginBatch,
             Cleanup if is_mysql => Statement::BeginCleanup,
             _ => Statement::BeginWrite,
         };

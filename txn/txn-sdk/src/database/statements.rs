@@ -58,6 +58,7 @@ statements! {
         LimitHandler = "limit_handler" only on Postgres,
         BeginRead = "begin_read",
         BeginWrite = "begin_write",
+        BeginBatch = "begin_batch" only on Postgres,
         BeginCleanup = "begin_cleanup" only on MySql,
         SetLockTimeout = "set_lock_timeout" only on MySql | Postgres,
         RelaxCommit = "relax_commit" only on Postgres,

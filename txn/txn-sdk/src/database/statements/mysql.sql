@@ -420,3 +420,6 @@ none
 
 -- name: limit_handler
 none
+
+-- name: begin_batch
+none

@@ -35,6 +35,13 @@ SET LOCAL enable_sort = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off
 BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '5s';
 SET LOCAL enable_sort = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off;
 
+-- name: begin_batch
+-- The server would plan the DELETE again for each list of rows. The timeouts are WRITE_SERVER_TIMEOUT, unless they are shorter.
+BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '5s'; SET LOCAL plan_cache_mode = force_generic_plan;
+SET LOCAL enable_sort = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off;
+SELECT set_config(name, '15s', true) FROM unnest(ARRAY['statement_timeout', 'idle_in_transaction_session_timeout']) AS name
+WHERE current_setting(name)::interval NOT BETWEEN '1ms' AND '15s';
+
 -- name: set_lock_timeout
 /*NO LOAD BALANCE*/ SELECT set_config('lock_timeout', $millis::text, true)
 

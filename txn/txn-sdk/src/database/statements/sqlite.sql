@@ -349,3 +349,6 @@ none
 
 -- name: limit_handler
 none
+
+-- name: begin_batch
+none

@@ -264,15 +264,15 @@ async fn commit(
     sets: &[RowSet],
     mut halves: Vec<UncommittedMessageGuard>,
 ) -> Result<BatchOutcome, DatabaseError> {
-    let mut tx = pool.begin_for_relay().await?;
-    let barrier = pool.barrier(&mut tx).await?;
-    match replace_rows_with_markers(&mut tx, sender.writes(), sets).await {
+    let mut tx = pool.begin_for_batch().await?;
+    let server = match replace_rows_with_markers(&mut tx, sender.writes(), sets).await {
         // After a switchover of PostgreSQL, the new server may be a subscriber, or may number its rows from 1.
-        Ok(Some(server)) if server == tried_server || pool.engine() != Engine::Postgres => {}
+        Ok(Some(server)) if server == tried_server || pool.engine() != Engine::Postgres => server,
         Ok(_) => return tx.rollback().await.map(|()| BatchOutcome::RolledBack),
         Err(SqlCommitError::Fenced(_)) => return tx.rollback().await.map(|()| BatchOutcome::Fenced),
         Err(error) => return Err(error.into()),
-    }
+    };
+    let barrier = pool.barrier_on(&mut tx, server).await?;
     halves.iter_mut().for_each(UncommittedMessageGuard::leave_to_checkback);
     let outcome = marker::commit_outcome(barrier.confirm_commit(tx.commit().await).await);
     if let Some(verdict) = outcome.verdict() {

@@ -330,7 +330,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant("RelayIgnoresTombstone", &[edit(
         RELAY_BATCH,
         "Err(SqlCommitError::Fenced(_)) => return",
-        "Err(SqlCommitError::Fenced(_)) if MUTANT => {} CODE",
+        "Err(SqlCommitError::Fenced(_)) if MUTANT => String::new(), CODE",
     )]).outbox(),
     mutant("RelayIgnoresLostPart", &[edit(HALF, "others?;", "if !MUTANT { CODE }")]).outbox(),
     mutant("RelayContinuesKey", &[edit(RELAY_BATCH, "_ if stopped.contains_any(&set.rows)", "CODE && !MUTANT")]).outbox(),
