@@ -98,6 +98,7 @@ statements! {
         SelectLockedOrderKeys = "select_locked_order_keys" only on MySql,
         StageOrderKeys = "stage_order_keys" only on Sqlite | MySql,
         UpdateOrderKeys = "update_order_keys" only on Sqlite | MySql,
+        AdvanceOrderKeys = "advance_order_keys" only on Postgres,
         FindOldOrderKey = "find_old_order_key",
         DeleteOldOrderKeys = "delete_old_order_keys",
         SelectTopicUse = "select_topic_use",

@@ -52,14 +52,20 @@ pub(crate) async fn are_unchanged(
     group: &str,
     links: Vec<&OrderLink>,
 ) -> Result<bool, DatabaseError> {
+    let predecessors = first_predecessors(links);
+    let keys = Vec::from_iter(predecessors.keys().cloned());
+    let locked = lock(tx, group, &keys).await?;
+    Ok(predecessors.iter().all(|(key, predecessor)| locked.rows[key].last_tx_id == *predecessor))
+}
+
+/// Returns the `last_tx_id` that the first link of each key expects.
+pub(super) fn first_predecessors(links: Vec<&OrderLink>) -> BTreeMap<OrderKey, Vec<u8>> {
     let mut predecessors = BTreeMap::new();
     for link in links {
         let predecessor = link.predecessor.map(|id| id.as_bytes().to_vec());
         predecessors.entry(link.key.clone()).or_insert(predecessor.unwrap_or_default());
     }
-    let keys = Vec::from_iter(predecessors.keys().cloned());
-    let locked = lock(tx, group, &keys).await?;
-    Ok(predecessors.iter().all(|(key, predecessor)| locked.rows[key].last_tx_id == *predecessor))
+    predecessors
 }
 
 /// Commits empty rows for new keys on MySQL. When InnoDB rolls an insert back, each transaction that waits for the row gets a

@@ -9,7 +9,7 @@ use super::{
     GroupId,
     expiry::HOUR_MS,
     marker::KEYS_SEPARATOR,
-    order::OrderKey,
+    order::{self, OrderKey},
     outbox::{self, OutboxRow},
 };
 use crate::database::{DatabaseError, Engine, Query, SqlCommitError, SqlExecutor, SqlRow, Statement, durability_error};
@@ -58,6 +58,21 @@ pub(crate) struct SdkWrites<'w> {
 }
 
 impl SdkWrites<'_> {
+    /// Locks the markers' order keys, and says whether each still has the predecessor that its first link names. If not, the
+    /// transaction must roll back. PostgreSQL updates the keys in the same statement, so [`Self::run`] then writes only markers.
+    pub(crate) async fn claim_order_keys(&mut self, tx: &mut dyn SqlExecutor) -> Result<bool, DatabaseError> {
+        let links = Vec::from_iter(self.markers.iter().flat_map(|marker| &marker.links));
+        if links.is_empty() || tx.engine() != Engine::Postgres {
+            return order::are_unchanged(tx, self.group, links).await;
+        }
+        let predecessors = order::first_predecessors(links);
+        let query = self.with_producer(self.with_order_keys(Query::new(Statement::AdvanceOrderKeys)));
+        let query = query.bind("predecessor", Vec::from_iter(predecessors.values().map(Vec::as_slice)));
+        let advanced = query.run(tx).await?.number("advanced")?;
+        self.markers.iter_mut().for_each(|marker| marker.links.clear());
+        Ok(advanced == Some(predecessors.len() as i64))
+    }
+
     /// Writes the rows, and returns the name of the server, which is a primary.
     pub(crate) async fn run(&self, tx: &mut dyn SqlExecutor) -> Result<String, SqlCommitError> {
         self.try_run(tx).await.map_err(|error| {

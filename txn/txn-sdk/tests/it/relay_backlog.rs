@@ -19,7 +19,13 @@ on_all_databases!(rows_share_markers_that_list_their_keys);
 on_database_servers!(locked_row_holds_back_only_its_order_key);
 
 mod on_postgres {
-    crate::databases::column!(postgres, sqlx::PgPool, Postgres, polls_do_not_read_rows_that_wait);
+    crate::databases::column!(
+        postgres,
+        sqlx::PgPool,
+        Postgres,
+        polls_do_not_read_rows_that_wait,
+        batch_rolls_back_if_its_order_key_has_changed
+    );
 }
 
 async fn rows_share_markers_that_list_their_keys<D: TestDatabase>(engine: DatabaseEngine) {
@@ -114,6 +120,25 @@ async fn locked_row_holds_back_only_its_order_key<D: TestDatabase>(engine: Datab
 
     open.commit().await.unwrap();
     fixture.expect_published(&[["a1", "a2"].as_slice(), &plain].concat()).await;
+}
+
+/// The trigger changes the key in the first attempt, and deletes it in the second. The sequence counts across rollbacks.
+async fn batch_rolls_back_if_its_order_key_has_changed<D: TestDatabase>(engine: DatabaseEngine) {
+    let fixture = OutboxFixture::start(engine).await;
+    let interfere = "CREATE SEQUENCE attempts;
+        CREATE FUNCTION interfere() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN CASE nextval(''attempts'')
+            WHEN 1 THEN UPDATE checkback_order SET last_tx_id = uuid_send(gen_random_uuid());
+            WHEN 2 THEN DELETE FROM checkback_order;
+            ELSE NULL; END CASE; RETURN NULL; END';
+        CREATE TRIGGER interfere AFTER DELETE ON checkback_outbox FOR EACH ROW WHEN (OLD.body = 'a2') EXECUTE FUNCTION interfere()";
+    fixture.database.run(interfere).await;
+    let _relay = fixture.relay::<D>().await;
+    fixture.commit_ordered("a", "a1").await;
+    fixture.expect_published(&["a1"]).await;
+
+    fixture.commit_ordered("a", "a2").await;
+    fixture.expect_published(&["a1", "a2"]).await;
+    assert!(fixture.database.count("SELECT last_value FROM attempts").await >= 3, "a changed key was overlooked");
 }
 
 /// The relay looks at 32 waiting keys at a time.

@@ -423,3 +423,6 @@ none
 
 -- name: begin_batch
 none
+
+-- name: advance_order_keys
+none

@@ -180,6 +180,18 @@ ON CONFLICT (group_id, topic, order_key) DO UPDATE SET home = k.home
 RETURNING topic, order_key, last_tx_id, home, (SELECT count(*) FROM $schema.checkback_direct_topic d
     WHERE d.producer_group = $group AND convert_to(d.topic, 'UTF8') = k.topic) AS listed
 
+-- name: advance_order_keys
+-- Counts the keys that had their predecessors. DO UPDATE sees only the proposed row, so the predecessor follows the 16 bytes of the
+-- new id there. A key that had a predecessor and has lost its row is inserted with both, and is not counted.
+/*NO LOAD BALANCE*/ WITH advanced AS (
+    INSERT INTO $schema.checkback_order AS k (group_id, topic, order_key, home, last_tx_id, updated_hour)
+    SELECT $group_id, unnest($order_topic), unnest($order_key), unnest($home), unnest($last_tx_id) || unnest($predecessor), unnest($hour)
+    ON CONFLICT (group_id, topic, order_key)
+    DO UPDATE SET home = excluded.home, last_tx_id = substr(excluded.last_tx_id, 1, 16), updated_hour = excluded.updated_hour
+    WHERE k.last_tx_id = substr(excluded.last_tx_id, 17)
+    RETURNING last_tx_id)
+SELECT count(*) AS advanced FROM advanced WHERE length(last_tx_id) = 16
+
 -- name: find_old_order_key
 /*NO LOAD BALANCE*/ SELECT updated_hour::bigint AS age FROM $schema.checkback_order
 WHERE updated_hour >= $start AND updated_hour < $end ORDER BY updated_hour LIMIT 1 OFFSET $skipped

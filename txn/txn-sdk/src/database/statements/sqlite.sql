@@ -352,3 +352,6 @@ none
 
 -- name: begin_batch
 none
+
+-- name: advance_order_keys
+none

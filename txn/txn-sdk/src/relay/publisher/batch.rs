@@ -300,13 +300,12 @@ pub(super) async fn replace_rows_with_markers(
     if !tables::outbox::delete(tx, &stored).await.map_err(SqlCommitError::Rejected)? {
         return Ok(None);
     }
-    let links = Vec::from_iter(sets.iter().flat_map(|set| &set.links));
-    if !tables::order::are_unchanged(tx, writes.group, links).await.map_err(SqlCommitError::Rejected)? {
-        return Ok(None);
-    }
     for RowSet { id, rows, links } in sets {
         let keys = rows.iter().map(|stored| stored.row.keys.clone()).collect();
         writes.markers.push(MarkerInsert { id: *id, topic: rows[0].row.topic.clone(), keys, links: links.clone() });
+    }
+    if !writes.claim_order_keys(tx).await.map_err(SqlCommitError::Rejected)? {
+        return Ok(None);
     }
     writes.run(tx).await.map(Some)
 }
