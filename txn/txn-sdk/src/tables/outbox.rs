@@ -17,6 +17,8 @@ pub(crate) const TRIAL_GROUP: &str = "checkback_trial";
 pub(crate) const TRIAL_TOPIC: &str = "CHECKBACK_TRIAL";
 /// A state is cut to fit its column on MySQL.
 const MAX_STATE_BYTES: usize = 500;
+/// The messages of a batch take at most this much, unless it has only one row.
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// The number of a row in the outbox. The numbers of one order key are in commit order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -114,11 +116,11 @@ pub(crate) struct PreviousRow {
     pub(crate) state: RowState,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct ListedRow {
-    pub(crate) seq: OutboxSequence,
-    /// About how much memory its message takes.
-    pub(crate) bytes: usize,
+/// The rows for one batch, in the order of their numbers.
+pub(crate) struct RowPage {
+    pub(crate) rows: Vec<BatchRow>,
+    /// The number of the last row, if further ones may follow.
+    pub(crate) continues_after: Option<OutboxSequence>,
 }
 
 /// What an ordered row has shown about the numbers of PostgreSQL's table.
@@ -177,20 +179,63 @@ pub(crate) async fn try_numbering(
     }))
 }
 
-/// Lists the oldest rows of a group and a state that follow `after`.
-pub(crate) async fn list(
+/// Reads the oldest rows of a group and a state that follow `after`: at most `limit`, and at most [`MAX_BATCH_BYTES`].
+pub(crate) async fn select_batch(
     tx: &mut dyn SqlExecutor,
     group: &str,
     state: &RowState,
     after: OutboxSequence,
     limit: usize,
-) -> Result<Vec<ListedRow>, DatabaseError> {
-    let query = Query::new(Statement::ListRowsInState).bind("group", group).bind("state", &*state.0);
-    let read = |row: &SqlRow| {
-        let bytes = usize::try_from(row.number("bytes")?).unwrap_or_default();
-        Ok(ListedRow { seq: OutboxSequence(row.number("seq")?), bytes })
-    };
-    query.bind("after", after.0).bind("limit", limit as i64).run(tx).await?.rows.iter().map(read).collect()
+) -> Result<RowPage, DatabaseError> {
+    let is_postgres = tx.engine() == Engine::Postgres;
+    let query = Query::new(if is_postgres { Statement::SelectFirstRows } else { Statement::ListRowsInState })
+        .bind("group", group)
+        .bind("group_id", GroupId::of(group).0)
+        .bind("state", &*state.0)
+        .bind("after", after.0)
+        .bind("limit", limit as i64)
+        .bind("max_bytes", MAX_BATCH_BYTES as i64);
+    if is_postgres {
+        return read_page(&query.run(tx).await?.rows, limit);
+    }
+    let (numbers, is_cut) = first_batch(&query.run(tx).await?.rows, limit)?;
+    let mut rows = select_listed(tx, group, &numbers).await?;
+    // Another relay or an operator may have changed a row since it was listed.
+    rows.retain(|row| row.stored.state == *state && row.stored.row.group == group);
+    Ok(RowPage { rows, continues_after: if is_cut { numbers.last().copied() } else { None } })
+}
+
+/// Reads the result of [`Statement::SelectFirstRows`].
+fn read_page(found: &[SqlRow], limit: usize) -> Result<RowPage, DatabaseError> {
+    let mut page = RowPage { rows: Vec::with_capacity(found.len()), continues_after: None };
+    for row in found {
+        let mut batch_row = read_batch_row(row)?;
+        if let Some(seq) = row.optional_number("previous_seq")? {
+            let state = RowState(row.lossy_text("previous_state")?.into());
+            batch_row.previous = Some(PreviousRow { seq: OutboxSequence(seq), state });
+        }
+        page.rows.push(batch_row);
+    }
+    if let Some(last) = found.last()
+        && (found.len() == limit || last.optional_number("next_seq")?.is_some())
+    {
+        page.continues_after = Some(OutboxSequence(last.number("seq")?));
+    }
+    Ok(page)
+}
+
+/// Returns the numbers of those listed rows that fit into one batch, and whether further rows may follow.
+fn first_batch(listed: &[SqlRow], limit: usize) -> Result<(Vec<OutboxSequence>, bool), DatabaseError> {
+    let mut numbers = Vec::new();
+    let mut bytes = 0;
+    for row in listed {
+        bytes += row.number("bytes")?;
+        if bytes > MAX_BATCH_BYTES as i64 && !numbers.is_empty() {
+            return Ok((numbers, true));
+        }
+        numbers.push(OutboxSequence(row.number("seq")?));
+    }
+    Ok((numbers, listed.len() == limit))
 }
 
 /// Lists the distinct states of a group that begin with the word `kind`, and follow `after`. It reads one row of each.
@@ -266,8 +311,15 @@ fn read_row(found: &SqlRow) -> Result<StoredRow, DatabaseError> {
     })
 }
 
+/// Leaves the previous row to the caller.
+fn read_batch_row(found: &SqlRow) -> Result<BatchRow, DatabaseError> {
+    let last_tx_id = found.optional_bytes("last_tx_id")?.unwrap_or_default();
+    let order = OrderRow { last_tx_id, home: found.optional_bytes("home")?.unwrap_or_default() };
+    Ok(BatchRow { stored: read_row(found)?, order, previous: None })
+}
+
 /// Reads those of a group's rows that still exist. `numbers` and the result are in ascending order.
-pub(crate) async fn select_batch(
+async fn select_listed(
     tx: &mut dyn SqlExecutor,
     group: &str,
     numbers: &[OutboxSequence],
@@ -278,9 +330,7 @@ pub(crate) async fn select_batch(
     let query = Query::new(Statement::SelectOutboxRows).bind("seq", Vec::from_iter(numbers.iter().map(|seq| seq.0)));
     let mut rows = Vec::new();
     for found in query.bind("group_id", GroupId::of(group).0).run(tx).await?.rows {
-        let last_tx_id = found.optional_bytes("last_tx_id")?.unwrap_or_default();
-        let order = OrderRow { last_tx_id, home: found.optional_bytes("home")?.unwrap_or_default() };
-        rows.push(BatchRow { stored: read_row(&found)?, order, previous: None });
+        rows.push(read_batch_row(&found)?);
     }
     let ordered = Vec::from_iter(rows.iter().map(|row| &row.stored).filter(|stored| !stored.row.order_key.is_empty()));
     let mut previous_rows = select_previous(tx, group, &ordered).await?;

@@ -15,7 +15,7 @@ use crate::{
     producer::{LONG, sample},
 };
 
-on_all_databases!(rows_share_markers_that_list_their_keys);
+on_all_databases!(rows_share_markers_that_list_their_keys, batch_ends_at_its_limit_of_bytes);
 on_database_servers!(locked_row_holds_back_only_its_order_key);
 
 mod on_postgres {
@@ -46,6 +46,20 @@ async fn rows_share_markers_that_list_their_keys<D: TestDatabase>(engine: Databa
     listed.sort_unstable();
     published.sort_unstable();
     assert_eq!((listed.len(), listed), (80, published), "the keys in the markers");
+}
+
+/// In one batch, the two small rows would share a set, because the large ones have another topic.
+async fn batch_ends_at_its_limit_of_bytes<D: TestDatabase>(engine: DatabaseEngine) {
+    let fixture = OutboxFixture::start(engine).await;
+    fixture.create_topic("LARGE").await;
+    let large = "b".repeat(3 << 20);
+    let large_insert = format!("INSERT INTO checkback_outbox (topic, body) VALUES ('LARGE', '{large}')");
+    for insert in [plain_insert("a"), large_insert.clone(), large_insert, plain_insert("c")] {
+        fixture.commit(insert).await;
+    }
+    let _relay = fixture.relay::<D>().await;
+    fixture.expect_published(&["a", &large, &large, "c"]).await;
+    assert_eq!(fixture.database.count(MARKERS).await, 4, "the number of sets");
 }
 
 #[tokio::test]
@@ -222,21 +236,29 @@ async fn batch_scans_no_whole_index_of_a_vacuumed_table() {
         ("$seq", "$1"),
         ("$id", "$2"),
         ("$group_id", "$3"),
+        ("$after", "$3"),
+        ("$limit", "$3"),
+        ("$max_bytes", "$3"),
+        ("$group", "$4"),
         ("$state", "$4"),
         ("$new_state", "$4"),
         ("$error", "$4"),
     ];
-    for name in
-        ["select_unlocked_rows", "select_outbox_rows", "select_previous_rows", "delete_outbox_rows", "set_outbox_state"]
-    {
+    for name in ["select_unlocked_rows", "select_first_rows", "delete_outbox_rows", "set_outbox_state"] {
         let sql = parameters.iter().fold(statement(name).to_owned(), |sql, (from, to)| sql.replace(from, to));
         tx.execute_unprepared(&format!("PREPARE {name}(bigint[], bytea[], bigint, text) AS {sql}")).await.unwrap();
         let explain = format!("EXPLAIN EXECUTE {name}('{{1}}', '{{1}}', 1, 'ready')");
         let rows = tx.query_all_raw(Statement::from_string(DbBackend::Postgres, explain)).await.unwrap();
         let plan = Vec::from_iter(rows.iter().map(|row| row.try_get_by_index::<String>(0).unwrap()));
         // Only these indexes begin with the columns that the statements search by.
-        let is_search = |line: &String| line.contains("_pkey ") || line.contains("checkback_outbox_order ");
-        let mut scans = plan.iter().filter(|line| line.contains("Scan") && !line.contains("Bitmap Heap Scan"));
+        let is_search = |line: &String| {
+            line.contains("_pkey ")
+                || line.contains("checkback_outbox_order ")
+                || (name == "select_first_rows" && line.contains("checkback_outbox_state "))
+        };
+        let mut scans = plan.iter().filter(|line| {
+            line.contains("Scan") && !line.contains("Bitmap Heap Scan") && !line.contains("Subquery Scan")
+        });
         assert!(scans.all(is_search), "{name}: {plan:#?}");
     }
 }

@@ -426,3 +426,6 @@ none
 
 -- name: advance_order_keys
 none
+
+-- name: select_first_rows
+none

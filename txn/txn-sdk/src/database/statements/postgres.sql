@@ -236,35 +236,31 @@ RETURNING seq, EXISTS (SELECT FROM $schema.checkback_outbox WHERE producer_group
     (SELECT count(*) FROM (SELECT order_key FROM $schema.checkback_outbox WHERE seq > trial.seq ORDER BY seq OFFSET 0) later
         WHERE order_key IS NOT NULL) AS later_rows
 
--- name: list_rows_in_state
--- With an equality for the group, the planner might follow the primary key, and read the rows of all other states.
-/*NO LOAD BALANCE*/ SELECT seq, coalesce(length(body), 0)::bigint + coalesce(octet_length(body_text), 0) + coalesce(octet_length(tag), 0)
-    + coalesce(octet_length(message_keys), 0) + coalesce(octet_length(properties), 0) AS bytes
-FROM $schema.checkback_outbox WHERE producer_group = ANY (ARRAY[$group]) AND state = $state AND seq > $after
-ORDER BY producer_group, seq LIMIT $limit
+-- name: select_first_rows
+-- Does the work of list_rows_in_state, select_outbox_rows and select_previous_rows. The length of a large body is known without reading it.
+-- ANY keeps each search on its index. With equalities, the planner might follow the outbox's primary key and read the rows of all
+-- other states or keys, or read all of checkback_order_age for each row. Those indexes would need a sort here.
+/*NO LOAD BALANCE*/ SELECT o.*, k.last_tx_id, k.home, previous.seq AS previous_seq, previous.state AS previous_state
+FROM (SELECT *, sum(bytes) OVER earlier AS total_bytes, lead(seq) OVER earlier AS next_seq
+    FROM (SELECT seq, id, created_ms, producer_group, topic, body, body_text, tag, message_keys, properties, delay_ms, order_key,
+            state, last_error, coalesce(length(body), 0) + coalesce(octet_length(body_text), 0) + coalesce(octet_length(tag), 0)
+            + coalesce(octet_length(message_keys), 0) + coalesce(octet_length(properties), 0) AS bytes
+        FROM $schema.checkback_outbox WHERE producer_group = ANY (ARRAY[$group]) AND state = $state AND seq > $after
+        ORDER BY producer_group, seq LIMIT $limit) listed
+    WINDOW earlier AS (ORDER BY producer_group, seq ROWS UNBOUNDED PRECEDING)) o
+LEFT JOIN LATERAL (SELECT last_tx_id, home FROM $schema.checkback_order WHERE o.order_key IS NOT NULL
+    AND group_id = ANY (ARRAY[$group_id]) AND topic = convert_to(o.topic, 'UTF8') AND order_key = convert_to(o.order_key, 'UTF8')
+    ORDER BY group_id LIMIT 1) k ON true
+LEFT JOIN LATERAL (SELECT seq, state FROM $schema.checkback_outbox WHERE o.order_key IS NOT NULL
+    AND order_key IS NOT NULL AND order_key = ANY (ARRAY[o.order_key]) AND topic = o.topic AND producer_group = o.producer_group
+    AND seq < o.seq ORDER BY order_key DESC, seq DESC LIMIT 1) previous ON true
+WHERE total_bytes <= $max_bytes OR total_bytes = bytes ORDER BY o.producer_group, o.seq
 
 -- name: select_next_state
 /*NO LOAD BALANCE*/ SELECT state FROM $schema.checkback_outbox WHERE producer_group = $group AND state > $after ORDER BY state LIMIT 1
 
 -- name: select_unlocked_rows
 /*NO LOAD BALANCE*/ SELECT seq FROM $schema.checkback_outbox WHERE seq = ANY ($seq) FOR UPDATE SKIP LOCKED
-
--- name: select_outbox_rows
--- With an equality for the group, the planner might read all of checkback_order_age for each row. That index would need a sort here.
-/*NO LOAD BALANCE*/ SELECT seq, id, created_ms, producer_group, topic, body, body_text, tag, message_keys, properties, delay_ms, order_key,
-    state, last_error, k.last_tx_id, k.home
-FROM $schema.checkback_outbox o LEFT JOIN LATERAL (SELECT last_tx_id, home FROM $schema.checkback_order WHERE o.order_key IS NOT NULL
-    AND group_id = ANY (ARRAY[$group_id]) AND topic = convert_to(o.topic, 'UTF8') AND order_key = convert_to(o.order_key, 'UTF8')
-    ORDER BY group_id LIMIT 1) k ON true
-WHERE seq = ANY ($seq) ORDER BY seq
-
--- name: select_previous_rows
--- ANY keeps this search off the primary key, too.
-/*NO LOAD BALANCE*/ SELECT o.seq, previous.seq AS previous_seq, previous.state
-FROM $schema.checkback_outbox o, LATERAL (SELECT seq, state FROM $schema.checkback_outbox
-    WHERE order_key IS NOT NULL AND order_key = ANY (ARRAY[o.order_key]) AND topic = o.topic AND producer_group = o.producer_group
-    AND seq < o.seq ORDER BY order_key DESC, seq DESC LIMIT 1) previous
-WHERE o.seq = ANY ($seq)
 
 -- name: list_outbox_rows
 /*NO LOAD BALANCE*/ SELECT seq, id, created_ms, producer_group, topic, '' AS body, '' AS body_text, tag, message_keys, properties, delay_ms,
@@ -447,4 +443,13 @@ none
 none
 
 -- name: select_earlier_keys
+none
+
+-- name: list_rows_in_state
+none
+
+-- name: select_outbox_rows
+none
+
+-- name: select_previous_rows
 none

@@ -355,3 +355,6 @@ none
 
 -- name: advance_order_keys
 none
+
+-- name: select_first_rows
+none

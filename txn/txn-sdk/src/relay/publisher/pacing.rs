@@ -4,12 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::tables::outbox::{ListedRow, OutboxSequence};
-
 /// The relay commits one batch at a time. With half this size, it falls behind 64 writers on a busy machine.
 const MAX_BATCH_ROWS: usize = 512;
-/// The messages of a batch take at most this much, unless it has only one row.
-const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Each row of a pass adds this much to the pause after it, up to [`MAX_PAUSE`]. So under load more rows share a commit.
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
@@ -28,17 +24,6 @@ impl BatchLimit {
 
     pub(super) fn rows(self) -> usize {
         self.0
-    }
-
-    /// Returns the numbers of those listed rows that fit into one batch.
-    pub(super) fn first_batch(self, rows: &[ListedRow]) -> Vec<OutboxSequence> {
-        let mut bytes = 0;
-        let fits = |row: &&ListedRow| {
-            bytes += row.bytes;
-            bytes <= MAX_BATCH_BYTES
-        };
-        let count = rows.iter().take(self.0).take_while(fits).count();
-        rows.iter().take(count.max(1)).map(|row| row.seq).collect()
     }
 
     pub(super) fn half_of(rows: usize) -> Self {
@@ -130,22 +115,6 @@ pub(super) fn retry_interval(failing_for: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn batch_is_limited_by_rows_and_by_bytes() {
-        for (sizes, expected) in [
-            (vec![], 0),
-            (vec![1; 3], 3),
-            (vec![1; 600], 512),
-            (vec![1 << 20; 9], 4),
-            (vec![3 << 20, 2 << 20, 1], 1),
-            (vec![5 << 20, 1], 1),
-        ] {
-            let row = |bytes: &usize| ListedRow { seq: OutboxSequence(0), bytes: *bytes };
-            let rows: Vec<_> = sizes.iter().map(row).collect();
-            assert_eq!(BatchLimit::MAX.first_batch(&rows).len(), expected, "{sizes:?}");
-        }
-    }
 
     #[test]
     fn pause_follows_the_last_passes() {

@@ -13,7 +13,7 @@ use super::pacing::{BatchLimit, PassResult};
 use super::plan::{self, StateChange};
 use crate::database::{DatabaseError, Engine, SqlTransactionPurpose};
 use crate::half::HalfSender;
-use crate::tables::outbox::{self, BatchRow, OutboxSequence, RowState};
+use crate::tables::outbox::{self, BatchRow, OutboxSequence, RowPage, RowState};
 
 /// Numbers commit out of order, so each pass starts at the oldest row again. This many rows share that cost.
 const MAX_PASS_ROWS: usize = 20_000;
@@ -95,21 +95,18 @@ impl OutboxRelay {
         let takes_locks = skips_locked && self.pool.engine() != Engine::Sqlite;
         let purpose = if takes_locks { SqlTransactionPurpose::Cleanup } else { SqlTransactionPurpose::Read };
         let mut tx = self.pool.begin(purpose).await?;
-        let listed = outbox::list(&mut tx, group, state, after, limit.rows()).await?;
-        let mut numbers = limit.first_batch(&listed);
-        let is_cut = listed.len() == limit.rows() || numbers.len() < listed.len();
-        let continues_after = if is_cut { numbers.last().copied() } else { None };
-        let mut locked_rows = 0;
-        if takes_locks && !numbers.is_empty() {
+        let RowPage { mut rows, continues_after } =
+            outbox::select_batch(&mut tx, group, state, after, limit.rows()).await?;
+        let read_rows = rows.len();
+        if takes_locks && !rows.is_empty() {
+            let numbers = Vec::from_iter(rows.iter().map(|row| row.stored.seq));
             let unlocked = outbox::select_unlocked(&mut tx, &numbers).await?;
-            locked_rows = numbers.len() - unlocked.len();
-            numbers = unlocked;
+            rows.retain(|row| unlocked.binary_search(&row.stored.seq).is_ok());
+            // A commit of the locks would wait for the disk.
+            tx.rollback().await?;
         }
-        let mut rows = outbox::select_batch(&mut tx, group, &numbers).await?;
-        // A commit of the locks would wait for the disk.
-        tx.rollback().await?;
-        // Another relay or an operator may have changed a row since it was listed.
-        rows.retain(|row| row.stored.state == *state && row.stored.row.group == group);
+        // A transaction without locks rolls back in the background, while the half messages are sent.
+        let locked_rows = read_rows - rows.len();
         Ok(Page { rows, locked_rows, continues_after })
     }
 

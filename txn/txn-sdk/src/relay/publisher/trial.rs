@@ -45,9 +45,8 @@ pub(super) async fn run(pool: &SdkPool, database: DatabaseId) -> Result<String, 
 async fn try_row(tx: &mut SqlTransaction, database: DatabaseId, id: TransactionId) -> Result<bool, DatabaseError> {
     let state = RowState::waiting_for(format_args!("trial {id}"));
     outbox::insert_trial_row(tx, &state).await?;
-    let listed = outbox::list(tx, TRIAL_GROUP, &state, OutboxSequence::MIN, 1).await?;
-    let numbers = Vec::from_iter(listed.iter().map(|row| row.seq));
-    let Some(row) = outbox::select_batch(tx, TRIAL_GROUP, &numbers).await?.pop() else { return Ok(false) };
+    let mut page = outbox::select_batch(tx, TRIAL_GROUP, &state, OutboxSequence::MIN, 1).await?;
+    let Some(row) = page.rows.pop() else { return Ok(false) };
     if outbox::set_state(tx, &[&row.stored], &RowState::REJECTED, "").await? != 1 {
         return Ok(false);
     }
