@@ -24,7 +24,8 @@ mod on_postgres {
         sqlx::PgPool,
         Postgres,
         polls_do_not_read_rows_that_wait,
-        batch_rolls_back_if_its_order_key_has_changed
+        batch_rolls_back_if_its_order_key_has_changed,
+        large_backlog_goes_in_few_batches
     );
 }
 
@@ -134,6 +135,20 @@ async fn locked_row_holds_back_only_its_order_key<D: TestDatabase>(engine: Datab
 
     open.commit().await.unwrap();
     fixture.expect_published(&[["a1", "a2"].as_slice(), &plain].concat()).await;
+}
+
+async fn large_backlog_goes_in_few_batches<D: TestDatabase>(engine: DatabaseEngine) {
+    let fixture = OutboxFixture::start(engine).await;
+    let backlog = format!(
+        "INSERT INTO checkback_outbox (topic, body, order_key)
+        SELECT '{TOPIC}', 'row', CASE WHEN i % 2 = 0 THEN concat('key', i % 100) END FROM generate_series(1, 1600) i"
+    );
+    fixture.commit(backlog).await;
+    let _relay = fixture.relay::<D>().await;
+    eventually("the outbox is empty", async || equal(fixture.waiting_rows().await, 0)).await;
+    let batches =
+        fixture.database.count("SELECT count(DISTINCT xmin::text) FROM checkback_marker WHERE state = 1").await;
+    assert!(batches <= 2, "{batches} batches");
 }
 
 /// The trigger changes the key in the first attempt, and deletes it in the second. The sequence counts across rollbacks.

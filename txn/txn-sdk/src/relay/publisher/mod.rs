@@ -131,7 +131,7 @@ impl OutboxRelay {
         let waiting = self.due_states(&leases.groups, &mut BTreeMap::new()).await?;
         let mut handled = self.publish_ready_rows(&leases, false).await?.handled;
         for (group, state) in waiting {
-            handled += self.retry(&leases, group, state).await?;
+            handled += self.retry(&leases, group, state, 1).await?;
         }
         Ok(handled > 0)
     }
@@ -171,7 +171,10 @@ impl OutboxRelay {
         let mut total = PassResult::default();
         for group in &leases.groups {
             total.add(
-                &self.pass(PassScope { group, state: &state, skips_locked, server: &leases.server }).boxed().await?,
+                &self
+                    .pass(PassScope { group, state: &state, skips_locked, server: &leases.server, concurrency: 1 })
+                    .boxed()
+                    .await?,
             );
         }
         Ok(total)
@@ -215,7 +218,10 @@ impl OutboxRelay {
     /// Returns the number of rows that have left their states.
     async fn retry_round(&self, leases: &Leases, cursors: &mut StateCursors) -> Result<usize, DatabaseError> {
         let due = self.due_states(&leases.groups, cursors).await?;
-        let retries = Vec::from_iter(due.into_iter().map(|(group, state)| Box::pin(self.retry(leases, group, state))));
+        let concurrency = due.len().min(CONCURRENT_RETRIES);
+        let retries = Vec::from_iter(
+            due.into_iter().map(|(group, state)| Box::pin(self.retry(leases, group, state, concurrency))),
+        );
         let results: Vec<_> = stream::iter(retries).buffer_unordered(CONCURRENT_RETRIES).collect().await;
         results.into_iter().sum()
     }
@@ -247,8 +253,14 @@ impl OutboxRelay {
         Ok(due)
     }
 
-    async fn retry(&self, leases: &Leases, group: String, state: RowState) -> Result<usize, DatabaseError> {
-        let scope = PassScope { group: &group, state: &state, skips_locked: true, server: &leases.server };
+    async fn retry(
+        &self,
+        leases: &Leases,
+        group: String,
+        state: RowState,
+        concurrency: usize,
+    ) -> Result<usize, DatabaseError> {
+        let scope = PassScope { group: &group, state: &state, skips_locked: true, server: &leases.server, concurrency };
         Ok(self.pass(scope).boxed().await?.handled)
     }
 }

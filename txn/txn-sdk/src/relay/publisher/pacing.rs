@@ -4,8 +4,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The relay commits one batch at a time. With half this size, it falls behind 64 writers on a busy machine.
-const MAX_BATCH_ROWS: usize = 512;
+use super::batch::BatchResult;
+
+/// The relay commits one batch at a time, so a backlog needs large ones. A connection to a broker has this many requests in flight.
+const MAX_BATCH_ROWS: usize = 8192;
+/// A batch of this size shrinks only if its transaction fails. Smaller ones would spend their time on round trips.
+pub(super) const SMALL_BATCH_ROWS: usize = 512;
+/// A larger batch should end in this time. Half messages time out after 3 s, and a checkback rolls them back after 5 s.
+const BATCH_TIME: Duration = Duration::from_secs(2);
 /// Each row of a pass adds this much to the pause after it, up to [`MAX_PAUSE`]. So under load more rows share a commit.
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
@@ -14,28 +20,44 @@ const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(3), Duration
 /// The shortest and the longest pause before an unavailable database or destination is tried again.
 const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-/// The most rows of a batch. It shrinks while batches take too long, or a slow database would never commit one.
+/// The most rows of a batch. It shrinks while batches take too long, or a slow database or broker would never complete one.
 #[derive(Clone, Copy)]
 pub(super) struct BatchLimit(usize);
 
 impl BatchLimit {
     pub(super) const MAX: Self = Self(MAX_BATCH_ROWS);
-    pub(super) const ONE_ROW: Self = Self(1);
 
     pub(super) fn rows(self) -> usize {
         self.0
     }
 
-    pub(super) fn half_of(rows: usize) -> Self {
-        Self(rows.div_ceil(2).max(1))
+    fn half_of(rows: usize) -> Self {
+        Self(rows.div_ceil(2).clamp(1, SMALL_BATCH_ROWS))
     }
 
-    pub(super) fn halved(self) -> Self {
+    pub(super) fn after_outage(self) -> Self {
         Self::half_of(self.0)
     }
 
-    pub(super) fn after_commit(self) -> Self {
-        Self((self.0 + self.0.div_ceil(8)).min(MAX_BATCH_ROWS))
+    /// Lowers the limit to `rows`, but not below [`SMALL_BATCH_ROWS`].
+    pub(super) fn lowered_to(self, rows: usize) -> Self {
+        Self(self.0.min(rows.max(SMALL_BATCH_ROWS)))
+    }
+
+    /// Returns the limit after a batch that has sent `rows`.
+    pub(super) fn after_batch(self, rows: usize, took: Duration, batch: &BatchResult) -> Self {
+        let is_large = rows > SMALL_BATCH_ROWS;
+        if batch.is_fenced {
+            Self::half_of(rows)
+        } else if is_large && !batch.unavailable.is_empty() {
+            self.lowered_to(SMALL_BATCH_ROWS)
+        } else if is_large && took > BATCH_TIME {
+            self.lowered_to((rows as f64 * BATCH_TIME.div_duration_f64(took)) as usize)
+        } else if batch.published > 0 {
+            Self((self.0 + self.0.div_ceil(8)).min(MAX_BATCH_ROWS))
+        } else {
+            self
+        }
     }
 }
 
@@ -98,7 +120,7 @@ impl Pacer {
         if pass.handled > 0 {
             self.last_active = now;
         }
-        if pass.has_more || pass.handled >= MAX_BATCH_ROWS {
+        if pass.has_more || pass.handled >= SMALL_BATCH_ROWS {
             return NextPass { earliest: Duration::ZERO, latest: Duration::ZERO };
         }
         // A table with many dead or locked rows would otherwise keep a core of the database busy.
@@ -115,6 +137,7 @@ pub(super) fn retry_interval(failing_for: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::outbox::RowState;
 
     #[test]
     fn pause_follows_the_last_passes() {
@@ -151,9 +174,33 @@ mod tests {
         }
     }
 
+    fn committed() -> BatchResult {
+        BatchResult { published: 1, ..BatchResult::default() }
+    }
+
     #[test]
-    fn limit_recovers_from_one_row_in_40_commits() {
-        let limits = std::iter::successors(Some(BatchLimit::ONE_ROW), |limit| Some(limit.after_commit()));
-        assert_eq!(limits.take(41).position(|limit| limit.0 == MAX_BATCH_ROWS), Some(40));
+    fn limit_recovers_from_one_row_in_63_commits() {
+        let grow = |limit: &BatchLimit| Some(limit.after_batch(1, Duration::ZERO, &committed()));
+        let limits = std::iter::successors(Some(BatchLimit(1)), grow);
+        assert_eq!(limits.take(64).position(|limit| limit.0 == MAX_BATCH_ROWS), Some(63));
+    }
+
+    #[test]
+    fn slow_batch_lowers_the_limit_to_the_rows_that_fit_its_time() {
+        assert_eq!(BatchLimit::MAX.after_batch(6000, 2 * BATCH_TIME, &committed()).0, 3000);
+        assert_eq!(BatchLimit::MAX.after_batch(600, 2 * BATCH_TIME, &committed()).0, SMALL_BATCH_ROWS);
+    }
+
+    #[test]
+    fn fenced_batch_is_followed_by_a_small_one_of_at_most_half_its_rows() {
+        let fenced = BatchResult { is_fenced: true, ..BatchResult::default() };
+        assert_eq!([6000, 100].map(|rows| BatchLimit::MAX.after_batch(rows, BATCH_TIME, &fenced).0), [512, 50]);
+    }
+
+    #[test]
+    fn failed_destination_lowers_the_limit_only_after_a_large_batch() {
+        let unavailable = [(RowState::waiting_for(format_args!("topic T")), String::new())].into();
+        let failed = BatchResult { unavailable, ..BatchResult::default() };
+        assert_eq!([6000, 1].map(|rows| BatchLimit::MAX.after_batch(rows, 2 * BATCH_TIME, &failed).0), [512, 8192]);
     }
 }

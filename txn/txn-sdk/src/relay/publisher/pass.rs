@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::OutboxRelay;
 use super::batch::{Batch, BatchResult};
-use super::pacing::{BatchLimit, PassResult};
+use super::pacing::{BatchLimit, PassResult, SMALL_BATCH_ROWS};
 use super::plan::{self, StateChange};
 use crate::database::{DatabaseError, Engine, SqlTransactionPurpose};
 use crate::half::HalfSender;
@@ -29,6 +29,8 @@ pub(super) struct PassScope<'s> {
     pub(super) skips_locked: bool,
     /// The name of the server that has passed the trial.
     pub(super) server: &'s str,
+    /// This many passes run at the same time, and share the limit of a batch.
+    pub(super) concurrency: usize,
 }
 
 struct Page {
@@ -43,10 +45,14 @@ impl OutboxRelay {
         let result = Box::pin(self.try_pass(scope)).await;
         // A statement timeout counts as an outage.
         if result.as_ref().is_err_and(DatabaseError::is_outage) {
-            let mut limit = self.batch_limit.lock();
-            *limit = limit.halved();
+            self.update_limit(BatchLimit::after_outage);
         }
         result
+    }
+
+    fn update_limit(&self, update: impl FnOnce(BatchLimit) -> BatchLimit) {
+        let mut limit = self.batch_limit.lock();
+        *limit = update(*limit);
     }
 
     async fn try_pass(&self, scope: PassScope<'_>) -> Result<PassResult, DatabaseError> {
@@ -55,11 +61,9 @@ impl OutboxRelay {
         let Some(sender) = sender else { return Ok(pass) };
         let mut after = OutboxSequence::MIN;
         let mut retried_topics = BTreeSet::new();
-        // One row shows whether waiting rows can be published again.
-        let mut limit = if *scope.state == RowState::READY { *self.batch_limit.lock() } else { BatchLimit::ONE_ROW };
         loop {
             let began = Instant::now();
-            let page = self.read_page(scope, after, limit).await?;
+            let page = self.read_page(scope, &sender, after).await?;
             pass.reading_time += began.elapsed();
             pass.locked += page.locked_rows;
             let rows = page.rows.len();
@@ -81,23 +85,44 @@ impl OutboxRelay {
                     return Ok(pass);
                 }
             }
-            limit = *self.batch_limit.lock();
         }
+    }
+
+    fn rows_to_read(&self, scope: PassScope<'_>, after: OutboxSequence) -> usize {
+        // One row shows whether waiting rows can be published again.
+        if *scope.state != RowState::READY && after == OutboxSequence::MIN {
+            return 1;
+        }
+        let limit = *self.batch_limit.lock();
+        limit.lowered_to(limit.rows() / scope.concurrency).rows()
     }
 
     async fn read_page(
         &self,
-        PassScope { group, state, skips_locked, .. }: PassScope<'_>,
+        scope: PassScope<'_>,
+        sender: &HalfSender,
         after: OutboxSequence,
-        limit: BatchLimit,
     ) -> Result<Page, DatabaseError> {
+        let PassScope { group, state, skips_locked, .. } = scope;
+        let max_rows = self.rows_to_read(scope, after);
         // SQLite locks no single rows.
         let takes_locks = skips_locked && self.pool.engine() != Engine::Sqlite;
         let purpose = if takes_locks { SqlTransactionPurpose::Cleanup } else { SqlTransactionPurpose::Read };
         let mut tx = self.pool.begin(purpose).await?;
-        let RowPage { mut rows, continues_after } =
-            outbox::select_batch(&mut tx, group, state, after, limit.rows()).await?;
+        let RowPage { mut rows, mut continues_after } =
+            outbox::select_batch(&mut tx, group, state, after, max_rows).await?;
+        // Apache's brokers reject the sends that wait in their queue for 200 ms.
+        if rows.len() > SMALL_BATCH_ROWS
+            && rows.iter().any(|row| sender.client.lacks_shared_verdicts(&row.stored.row.topic))
+        {
+            rows.truncate(SMALL_BATCH_ROWS);
+            continues_after = rows.last().map(|row| row.stored.seq);
+        }
         let read_rows = rows.len();
+        if continues_after.is_some() && read_rows < max_rows {
+            // Otherwise each batch would look at thousands of rows that it cannot take.
+            self.update_limit(|limit| limit.lowered_to(read_rows));
+        }
         if takes_locks && !rows.is_empty() {
             let numbers = Vec::from_iter(rows.iter().map(|row| row.stored.seq));
             let unlocked = outbox::select_unlocked(&mut tx, &numbers).await?;
@@ -127,17 +152,15 @@ impl OutboxRelay {
         };
         let sendable_rows = plan.sendable.len();
         let batch = Batch::new(sender, retried_topics);
+        let began = Instant::now();
         let mut result = Box::pin(batch.publish(&self.pool, scope.server, plan.sendable)).await?;
         if result.is_fenced {
             tracing::warn!(
                 rows = sendable_rows,
                 "a checkback has rolled back a batch that took too long; the relay tries fewer rows"
             );
-            *self.batch_limit.lock() = BatchLimit::half_of(sendable_rows);
-        } else if result.published > 0 {
-            let mut limit = self.batch_limit.lock();
-            *limit = limit.after_commit();
         }
+        self.update_limit(|limit| limit.after_batch(sendable_rows, began.elapsed(), &result));
         self.update_destinations(scope.group, &result);
         result.changes.extend(plan.changes);
         Ok(result)
