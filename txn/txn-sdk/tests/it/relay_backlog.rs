@@ -75,6 +75,28 @@ async fn large_row_has_a_set_of_its_own() {
 }
 
 #[tokio::test]
+async fn row_of_one_group_does_not_wait_for_the_backlog_of_another() {
+    let fixture = OutboxFixture::start(DatabaseEngine::Sqlite).await;
+    let count_backlog = "CREATE TABLE backlogs (waiting INTEGER);
+        CREATE TRIGGER count_backlog AFTER DELETE ON checkback_outbox WHEN old.body = 'single'
+        BEGIN INSERT INTO backlogs SELECT count(*) FROM checkback_outbox; END";
+    fixture.database.run(count_backlog).await;
+    let options = RelayDatabaseOptions { groups: vec!["a".into(), "b".into()], ..RelayDatabaseOptions::default() };
+    let _relay = fixture.relay_on(fixture.database.open::<SqlitePool>().await, options).await;
+    let insert = "INSERT INTO checkback_outbox (topic, producer_group, body)";
+    // After these rows, the relay leads both groups.
+    fixture.commit(format!("{insert} VALUES ('{TOPIC}', 'a', 'a'), ('{TOPIC}', 'b', 'b')")).await;
+    fixture.expect_published(&["a", "b"]).await;
+
+    let numbers = "WITH RECURSIVE numbers (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM numbers WHERE i < 10000)";
+    let backlog = format!("{numbers} {insert} SELECT '{TOPIC}', 'a', 'backlog' FROM numbers");
+    fixture.commit(format!("{backlog}; {insert} VALUES ('{TOPIC}', 'b', 'single')")).await;
+    let counted = "SELECT count(*) FROM backlogs";
+    eventually("the single row is published", async || equal(fixture.database.count(counted).await, 1)).await;
+    assert!(fixture.database.count("SELECT waiting FROM backlogs").await > 0, "the whole backlog went first");
+}
+
+#[tokio::test]
 async fn order_keys_on_different_brokers_share_no_set() {
     let fixture = OutboxFixture::start(DatabaseEngine::Sqlite).await;
     let _second = fixture.add_broker().await;

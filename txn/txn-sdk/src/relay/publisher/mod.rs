@@ -168,16 +168,11 @@ impl OutboxRelay {
 
     async fn publish_ready_rows(&self, leases: &Leases, skips_locked: bool) -> Result<PassResult, DatabaseError> {
         let state = RowState::READY;
-        let mut total = PassResult::default();
+        let mut scopes = Vec::new();
         for group in &leases.groups {
-            total.add(
-                &self
-                    .pass(PassScope { group, state: &state, skips_locked, server: &leases.server, concurrency: 1 })
-                    .boxed()
-                    .await?,
-            );
+            scopes.push(PassScope { group, state: &state, skips_locked, server: &leases.server, concurrency: 1 });
         }
-        Ok(total)
+        self.run_passes(scopes).boxed().await
     }
 
     /// Stores the result of the last pass of this kind in the status.
@@ -261,6 +256,6 @@ impl OutboxRelay {
         concurrency: usize,
     ) -> Result<usize, DatabaseError> {
         let scope = PassScope { group: &group, state: &state, skips_locked: true, server: &leases.server, concurrency };
-        Ok(self.pass(scope).boxed().await?.handled)
+        Ok(self.run_passes(vec![scope]).boxed().await?.handled)
     }
 }

@@ -1,4 +1,5 @@
 //! One pass over the rows of a group that have the same state, oldest first. It publishes each row, or gives it another state.
+//! The passes of several groups take turns, one batch at a time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,6 +34,16 @@ pub(super) struct PassScope<'s> {
     pub(super) concurrency: usize,
 }
 
+/// A pass between two of its batches.
+struct Pass<'s> {
+    scope: PassScope<'s>,
+    sender: Arc<HalfSender>,
+    after: OutboxSequence,
+    retried_topics: BTreeSet<String>,
+    has_ended: bool,
+    result: PassResult,
+}
+
 struct Page {
     rows: Vec<BatchRow>,
     locked_rows: usize,
@@ -41,8 +52,9 @@ struct Page {
 }
 
 impl OutboxRelay {
-    pub(super) async fn pass(&self, scope: PassScope<'_>) -> Result<PassResult, DatabaseError> {
-        let result = Box::pin(self.try_pass(scope)).await;
+    /// Runs a pass for each scope, and returns the sum of their results.
+    pub(super) async fn run_passes(&self, scopes: Vec<PassScope<'_>>) -> Result<PassResult, DatabaseError> {
+        let result = Box::pin(self.take_turns(scopes)).await;
         // A statement timeout counts as an outage.
         if result.as_ref().is_err_and(DatabaseError::is_outage) {
             self.update_limit(BatchLimit::after_outage);
@@ -55,37 +67,53 @@ impl OutboxRelay {
         *limit = update(*limit);
     }
 
-    async fn try_pass(&self, scope: PassScope<'_>) -> Result<PassResult, DatabaseError> {
-        let mut pass = PassResult::default();
-        let sender = self.senders.lock().get(scope.group).cloned();
-        let Some(sender) = sender else { return Ok(pass) };
-        let mut after = OutboxSequence::MIN;
-        let mut retried_topics = BTreeSet::new();
-        loop {
-            let began = Instant::now();
-            let page = self.read_page(scope, &sender, after).await?;
-            pass.reading_time += began.elapsed();
-            pass.locked += page.locked_rows;
-            let rows = page.rows.len();
-            let batch = self.publish_page(scope, &sender, page.rows, &retried_topics).await?;
-            let handled = batch.published + self.store_changes(scope, &batch.changes).await?;
-            pass.handled += handled;
-            if !batch.rejected_topics.is_empty() {
-                for topic in &batch.rejected_topics {
-                    sender.refresh_route(topic).await;
-                }
-                retried_topics.extend(batch.rejected_topics);
-                continue;
-            }
-            retried_topics.clear();
-            match page.continues_after {
-                Some(last) if handled == rows && pass.handled < MAX_PASS_ROWS => after = last,
-                next => {
-                    pass.has_more = next.is_some() || handled < rows;
-                    return Ok(pass);
-                }
+    /// A pass that has ended begins again while others continue, so a group's new row waits for one batch of each other group.
+    async fn take_turns(&self, scopes: Vec<PassScope<'_>>) -> Result<PassResult, DatabaseError> {
+        let mut passes = Vec::new();
+        for scope in scopes {
+            let Some(sender) = self.senders.lock().get(scope.group).cloned() else { continue };
+            passes.push(Pass {
+                scope,
+                sender,
+                after: OutboxSequence::MIN,
+                retried_topics: BTreeSet::new(),
+                has_ended: false,
+                result: PassResult::default(),
+            });
+        }
+        while !passes.iter().all(|pass| pass.has_ended) {
+            for pass in &mut passes {
+                self.next_batch(pass).await?;
             }
         }
+        let mut total = PassResult::default();
+        passes.iter().for_each(|pass| total.add(&pass.result));
+        Ok(total)
+    }
+
+    async fn next_batch(&self, pass: &mut Pass<'_>) -> Result<(), DatabaseError> {
+        let began = Instant::now();
+        let page = self.read_page(pass.scope, &pass.sender, pass.after).await?;
+        pass.result.reading_time += began.elapsed();
+        pass.result.locked += page.locked_rows;
+        let rows = page.rows.len();
+        let batch = self.publish_page(pass.scope, &pass.sender, page.rows, &pass.retried_topics).await?;
+        let handled = batch.published + self.store_changes(pass.scope, &batch.changes).await?;
+        pass.result.handled += handled;
+        pass.result.has_more = page.continues_after.is_some() || handled < rows;
+        if !batch.rejected_topics.is_empty() {
+            for topic in &batch.rejected_topics {
+                pass.sender.refresh_route(topic).await;
+            }
+            pass.retried_topics.extend(batch.rejected_topics);
+            return Ok(());
+        }
+        pass.retried_topics.clear();
+        match page.continues_after {
+            Some(last) if handled == rows && pass.result.handled < MAX_PASS_ROWS => pass.after = last,
+            _ => (pass.after, pass.has_ended) = (OutboxSequence::MIN, true),
+        }
+        Ok(())
     }
 
     fn rows_to_read(&self, scope: PassScope<'_>, after: OutboxSequence) -> usize {
