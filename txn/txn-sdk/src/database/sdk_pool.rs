@@ -16,6 +16,7 @@ use super::{
 };
 
 /// The server ends a write of the SDK whose client stays silent for this long. Other instances may wait for its locks.
+/// PostgreSQL's `begin_batch` repeats the value.
 const WRITE_SERVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between two attempts to get SQLite's write lock.
 const SQLITE_LOCK_INTERVAL: Duration = Duration::from_millis(2);

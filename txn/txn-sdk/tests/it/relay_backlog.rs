@@ -15,7 +15,7 @@ use crate::{
     producer::{LONG, sample},
 };
 
-on_all_databases!(rows_share_markers_that_list_their_keys, batch_ends_at_its_limit_of_bytes);
+on_all_databases!(rows_share_markers_that_list_their_keys, batch_ends_at_its_limit_of_bytes(smoke = true));
 on_database_servers!(locked_row_holds_back_only_its_order_key);
 
 mod on_postgres {
@@ -24,8 +24,8 @@ mod on_postgres {
         sqlx::PgPool,
         Postgres,
         polls_do_not_read_rows_that_wait,
-        batch_rolls_back_if_its_order_key_has_changed,
-        large_backlog_goes_in_few_batches
+        batch_rolls_back_if_its_order_key_has_changed(smoke = true),
+        large_backlog_goes_in_few_batches(smoke = true)
     );
 }
 
