@@ -14,6 +14,7 @@ ARGS ?=
 # Installs the missing programs with apt-get, or lists them.
 require := .ci/require
 clients := mq-core/testing/mq-compatibility/clients
+bench_programs := mq-core/testing/mq-benchmarks/programs
 shop_web := seckill-demo/web
 console_web := mq-core/client/mq-console/web
 
@@ -74,6 +75,7 @@ lint: node_modules/.package-lock.json ## Runs the linter and the type checker of
 	cargo fmt --all --check
 	npm run --silent lint
 	$(call in_each_library,lint)
+	! "$$(go env GOROOT)/bin/gofmt" -l $(bench_programs)/go | grep .
 	shellcheck $(shell_scripts)
 	cargo clippy --workspace --all-targets --features txn-sdk/slow-tests -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --no-deps --package txn-sdk --package mq-client \
@@ -119,6 +121,7 @@ test-slow: pages servers $(nextest_tool)/installed ## Runs all Rust tests; PROFI
 	$(MAKE) -C $(clients)
 	for language in go node python spring; do $(MAKE) -C txn/clients/$$language example; done
 	$(MAKE) -C order-service/tests/it/stripe
+	$(MAKE) -C $(bench_programs) orders-python
 	$(MAKE) -C docker image-tools
 	$(seed) MODEL_SEEDS=0..2000 LONG_LIFE_SEEDS=0..12 $(slow_tests) --profile $(PROFILE) $(ARGS) || \
 		{ echo "To repeat a test with the same cases: make test-slow $(strip $(seed) $(if $(PROOF_SHARE),$(all_cases))) ARGS=NAME"; exit 1; }
@@ -232,8 +235,8 @@ dist_build := cargo build --profile dist --workspace --features $(all_databases)
 benchmark := $(firstword $(ARGS))
 
 bench: $(if $(filter inbox,$(benchmark)),servers) ## Measures the broker; ARGS chooses another benchmark of performance.md
-	@$(require) cargo cc $(if $(filter expiry languages multi-broker txn,$(benchmark)),$(databases))
-	$(if $(filter apache cluster languages multi-broker txn,$(benchmark)),$(MAKE) -C mq-core/testing/mq-benchmarks/programs $(benchmark))
+	@$(require) cargo cc $(if $(filter expiry languages multi-broker orders txn,$(benchmark)),$(databases))
+	$(if $(filter apache cluster languages multi-broker orders txn,$(benchmark)),$(MAKE) -C $(bench_programs) $(benchmark))
 	$(dist_build) --bin mq --bin mq-benchmarks
 	BUILT_PROGRAMS=$(CURDIR)/target/dist target/dist/mq-benchmarks $(or $(ARGS),apache --ours-only --runs 1 --warmup 1)
 

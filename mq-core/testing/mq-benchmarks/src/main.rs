@@ -8,6 +8,7 @@ mod inbox;
 mod keys;
 mod languages;
 mod multi_broker;
+mod orders;
 mod scenarios;
 mod servers;
 mod txn;
@@ -35,8 +36,10 @@ enum Benchmark {
     /// Runs the consumer that `inbox` and `expiry` measure.
     #[command(hide = true)]
     InboxService(inbox::service::InboxServiceBenchOptions),
-    /// Measures a Python and a Spring service beside Apache's producer, the relay alone, and the libraries' consumers.
+    /// Measures a Python and a Spring service beside Apache's producer, and the relay alone.
     Languages(languages::LanguagesBenchOptions),
+    /// Measures the whole way of an order in Go, Python and Spring, beside River and Procrastinate.
+    Orders(orders::OrdersBenchOptions),
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
     /// Measures several brokers: their CPU time, forwarding, an add and a drain, and the inputs of the capacity page.
@@ -55,6 +58,7 @@ fn main() -> Result<()> {
         Benchmark::Expiry(options) => expiry::compare(&options),
         Benchmark::InboxService(options) => inbox::service::run(&options),
         Benchmark::Languages(options) => languages::compare(&options),
+        Benchmark::Orders(options) => orders::compare(&options),
         Benchmark::Cluster(options) => cluster::compare(&options),
         Benchmark::MultiBroker(options) => multi_broker::measure(&options),
     }

@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- A Spring service that publishes with our starter or with the official transactional producer, for `make bench ARGS=languages`. -->
+<!-- A Spring service that publishes with our starter or with the official transactional producer, for `make bench ARGS=languages`.
+     The package `orders` is the service of `make bench ARGS=orders`. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>checkback</groupId>

@@ -148,18 +148,12 @@ impl Contender {
     }
 }
 
-/// Returns the command of a program in programs/python.
-pub(super) fn python_program(name: &str) -> Command {
+fn python_command(url: &str, workers: u16) -> Command {
     let library = workspace().join("txn/clients/python/src");
     let output = workspace().join("target/contract-python");
     let mut command = Command::new(output.join("venv/bin/python"));
-    command.arg(workspace().join("mq-core/testing/mq-benchmarks/programs/python").join(name));
+    command.arg(workspace().join("mq-core/testing/mq-benchmarks/programs/python/order_load.py"));
     command.env("PYTHONPATH", library).env("PYTHONPYCACHEPREFIX", output.join("bytecode"));
-    command
-}
-
-fn python_command(url: &str, workers: u16) -> Command {
-    let mut command = python_program("order_load.py");
     command.args([url, GROUP]).arg(workers.to_string());
     command
 }

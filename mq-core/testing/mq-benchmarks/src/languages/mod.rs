@@ -1,12 +1,10 @@
-//! `languages`: a Python and a Spring service that publish through the outbox, the relay alone, and the consumers of all three
-//! libraries.
+//! `languages`: a Python and a Spring service that publish through the outbox, and the relay alone.
 //! This file owns the order of the services' runs.
 
-mod consumers;
 mod contender;
 mod relay;
 mod run;
-mod service;
+pub(crate) mod service;
 
 use std::path::PathBuf;
 
@@ -52,9 +50,6 @@ pub(crate) struct LanguagesBenchOptions {
     /// Rows that have passed through the relay's table while a snapshot stays open.
     #[arg(long, default_value_t = 1_000_000)]
     dead_rows: u64,
-    /// The backlog that a consumer with a single handler drains in each run.
-    #[arg(long, default_value_t = 4_000, value_parser = clap::value_parser!(u64).range(1_000..))]
-    messages: u64,
     /// Where the brokers keep their files. PostgreSQL uses TMPDIR.
     #[arg(long, default_value = "target")]
     dir: PathBuf,
@@ -68,8 +63,6 @@ enum LanguagesPart {
     Spring,
     /// The queries of idle relays, and a relay's rate while an open snapshot keeps dead rows.
     Relay,
-    /// The single and the batch handlers of Python, Go and Spring on a backlog.
-    Consumers,
 }
 
 impl LanguagesBenchOptions {
@@ -89,9 +82,6 @@ pub(crate) async fn compare(options: &LanguagesBenchOptions) -> Result<()> {
     }
     if options.includes(LanguagesPart::Relay) {
         rows.extend(Box::pin(relay::measure(options)).await?);
-    }
-    if options.includes(LanguagesPart::Consumers) {
-        rows.extend(Box::pin(consumers::measure(options)).await?);
     }
     print_table(&rows)
 }

@@ -1,16 +1,16 @@
-//! The process of a measured service, and the lines that control it. `OrderLoad.java` describes them.
+//! The process of a measured service, and the lines that control it. `OrderLoad.java` describes those of `languages`.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
 use crate::txn::pacer::CommittedOrder;
 
 /// The service may be silent for this long, in addition to the length of its run.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Load {
@@ -21,7 +21,7 @@ pub(super) struct Load {
 }
 
 /// Dropping it kills the process.
-pub(super) struct MeasuredService {
+pub(crate) struct MeasuredService {
     child: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
@@ -31,18 +31,34 @@ pub(super) struct MeasuredService {
 impl MeasuredService {
     /// Returns when it accepts commands.
     pub(super) async fn start(command: Command) -> Result<Self> {
+        let mut service = Self::spawn(command)?;
+        service.read_event("ready").await?;
+        Ok(service)
+    }
+
+    pub(crate) fn spawn(command: Command) -> Result<Self> {
         let mut command = tokio::process::Command::from(command);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("{:?} does not start", command.as_std()))?;
         let input = child.stdin.take().expect("it is piped");
         let output = BufReader::new(child.stdout.take().expect("it is piped")).lines();
-        let mut service = Self { child, input, output, line_timeout: SILENCE_TIMEOUT };
-        service.read_event("ready").await?;
-        Ok(service)
+        Ok(Self { child, input, output, line_timeout: SILENCE_TIMEOUT })
     }
 
-    pub(super) fn process_id(&self) -> Result<u32> {
+    pub(crate) fn process_id(&self) -> Result<u32> {
         self.child.id().context("the service has ended")
+    }
+
+    /// Sends a command, and waits for the line `done`.
+    pub(crate) async fn call(&mut self, command: &str) -> Result<()> {
+        self.input.write_all(format!("{command}\n").as_bytes()).await?;
+        self.expect_line("done").await.with_context(|| format!("the command `{command}` has failed"))
+    }
+
+    pub(crate) async fn expect_line(&mut self, expected: &str) -> Result<()> {
+        let line = self.read_line().await?;
+        ensure!(line == expected, "expected `{expected}` from the service, got `{line}`");
+        Ok(())
     }
 
     /// The service then reports the events `begin` and `end`, and its orders.

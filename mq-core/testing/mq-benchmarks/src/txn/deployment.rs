@@ -1,4 +1,4 @@
-//! The servers of `txn`, `inbox`, `expiry` and `languages`: a database and a broker that both sync to disk.
+//! The servers of `txn`, `inbox`, `expiry`, `languages` and `orders`: a database and a broker that both sync to disk.
 //! A message counts as published when the broker's consumer has received it.
 
 use std::collections::HashMap;
@@ -23,6 +23,10 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The body of the first message, which belongs to no transaction.
 const PROBE_ORDER: u64 = 0;
+pub(crate) const OUTBOX_IS_EMPTY: &str = "SELECT NOT EXISTS (SELECT FROM checkback_outbox)";
+/// A condition is tried rarely, because its query counts as the database's CPU time.
+const CONDITION_INTERVAL: Duration = Duration::from_millis(100);
+const CONDITION_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) struct DeployedDatabase {
     pub(crate) engine: DatabaseEngine,
@@ -38,7 +42,7 @@ impl DeployedDatabase {
                 Ok(Self { engine, url: format!("sqlite://{}", directory.join("shop.db").display()), server: None })
             }
             DatabaseEngine::Postgres => {
-                // `inbox` reads its latency from the times of commits.
+                // `inbox` and `orders` read the times of commits.
                 let settings = [("ssl", "off"), ("track_commit_timestamp", "on")];
                 let server = DatabaseServer::start_with_tcp(DatabaseKind::Postgres, &settings)?;
                 let mut admin = PgConnection::connect(&server.url(None)).await?;
@@ -85,6 +89,19 @@ impl DeployedDatabase {
                 Ok(format!("{location}/{name}?ssl-mode=disabled"))
             }
         }
+    }
+}
+
+/// Waits until this query returns true.
+pub(crate) async fn wait_for_condition(connection: &mut PgConnection, query: &str) -> Result<()> {
+    let deadline = Instant::now() + CONDITION_TIMEOUT;
+    loop {
+        let is_met: bool = sqlx::query_scalar(AssertSqlSafe(query.to_owned())).fetch_one(&mut *connection).await?;
+        if is_met {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "`{query}` is still false after {CONDITION_TIMEOUT:?}");
+        tokio::time::sleep(CONDITION_INTERVAL).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use mq_testkit::process::mq_binary;
+use mq_testkit::process::{mq_binary, workspace};
 use mq_testkit::programs::assert_declared;
 
 /// The benchmarks' brokers have log files of 1 GiB, which take seconds to reserve in memory.
@@ -16,6 +16,7 @@ fn run_bench(line: &str) -> String {
         .args(line.split(' '))
         .arg("--dir")
         .arg(directory.path())
+        .current_dir(workspace())
         .env("MQ_BIN", mq_binary().expect("mq builds").as_os_str())
         .stderr(Stdio::inherit())
         .output()
@@ -62,6 +63,14 @@ fn relay_is_measured() {
     let table = run_bench("languages --only relay --runs 1 --seconds 1 --backlog 500 --dead-rows 1000");
     assert_eq!(table.matches("two idle relays").count(), 2, "{table}");
     assert_eq!(table.matches(" beside a fresh table").count(), 1, "{table}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and Python, and is slow"]
+fn orders_are_measured_beside_a_job_queue() {
+    let table = run_bench("orders --only python --runs 1 --count 200 --seconds 1 --keys 10 --database-delay-ms 1");
+    // Each of three ways has four such rows live, four from a backlog, and one for latency.
+    assert_eq!(table.matches(" beside Procrastinate").count(), 27, "{table}");
 }
 
 #[test]
