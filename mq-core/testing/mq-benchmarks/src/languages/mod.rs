@@ -50,6 +50,15 @@ pub(crate) struct LanguagesBenchOptions {
     /// Rows that have passed through the relay's table while a snapshot stays open.
     #[arg(long, default_value_t = 1_000_000)]
     dead_rows: u64,
+    /// Seconds for which pgbench writes in each run of `relay-share`.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    writer_seconds: u64,
+    /// The topics of an idle relay in `relay-topics`. Its reference has a tenth of them.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(10..=50_000))]
+    topics: u64,
+    /// Seconds for which `relay-topics` is measured. A relay refreshes its routes every 30 seconds.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
+    idle_seconds: u64,
     /// Where the brokers keep their files. PostgreSQL uses TMPDIR.
     #[arg(long, default_value = "target")]
     dir: PathBuf,
@@ -63,6 +72,10 @@ enum LanguagesPart {
     Spring,
     /// The queries of idle relays, and a relay's rate while an open snapshot keeps dead rows.
     Relay,
+    /// The share of the committed rows that a relay has published when 64 clients of pgbench stop.
+    RelayShare,
+    /// The CPU time of an idle relay that has published to many topics.
+    RelayTopics,
 }
 
 impl LanguagesBenchOptions {
@@ -80,8 +93,10 @@ pub(crate) async fn compare(options: &LanguagesBenchOptions) -> Result<()> {
     if options.includes(LanguagesPart::Spring) {
         rows.extend(Box::pin(measure_service(Language::Spring, options)).await?);
     }
-    if options.includes(LanguagesPart::Relay) {
-        rows.extend(Box::pin(relay::measure(options)).await?);
+    for part in [LanguagesPart::Relay, LanguagesPart::RelayShare, LanguagesPart::RelayTopics] {
+        if options.includes(part) {
+            rows.extend(Box::pin(relay::measure(part, options)).await?);
+        }
     }
     print_table(&rows)
 }

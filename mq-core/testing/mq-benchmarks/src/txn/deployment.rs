@@ -2,7 +2,6 @@
 //! A message counts as published when the broker's consumer has received it.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -139,10 +138,6 @@ impl DeployedBroker {
 
     pub(crate) fn process_id(&self) -> Result<u32> {
         self.server.process_id()
-    }
-
-    pub(crate) fn grpc_address(&self) -> Result<SocketAddr> {
-        self.server.grpc_address()
     }
 }
 

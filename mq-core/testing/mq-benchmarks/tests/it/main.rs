@@ -66,6 +66,20 @@ fn relay_is_measured() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, and is slow"]
+fn relay_is_measured_beside_many_writers() {
+    let table = run_bench("languages --only relay-share --runs 1 --writer-seconds 1");
+    assert_eq!(table.matches("published share").count(), 2, "{table}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL, and is slow"]
+fn idle_relay_is_measured_with_many_topics() {
+    let table = run_bench("languages --only relay-topics --topics 100 --idle-seconds 1");
+    assert_eq!(table.matches(" beside 10 topics").count(), 1, "{table}");
+}
+
+#[test]
 #[ignore = "needs PostgreSQL and Python, and is slow"]
 fn orders_are_measured_beside_a_job_queue() {
     let table = run_bench("orders --only python --runs 1 --count 200 --seconds 1 --keys 10 --database-delay-ms 1");
