@@ -91,6 +91,11 @@ final class Database {
         }
     }
 
+    /** pgjdbc sends the statements of one PreparedStatement in one request. A wrapper may reject them, as Druid's firewall does. */
+    boolean acceptsSeveralStatements() {
+        return HAS_HIKARI && HikariPools.isPlainPgjdbc(dataSource);
+    }
+
     Dialect dialect() {
         if (dialect == null) {
             dialect = inboxJdbc().execute((Connection it) ->

@@ -23,16 +23,12 @@ enum Dialect {
     record Placeholder(int row, String name) {}
 
     /** A statement with JDBC's placeholders. */
-    record Sql(String text, List<Placeholder> placeholders) {
-        String in(String quotedSchema) {
-            return text.replace("$schema", quotedSchema);
-        }
-    }
+    record Sql(String text, List<Placeholder> placeholders) {}
 
-    private record Key(InboxStatement name, int rows) {}
+    private record Key(InboxStatement name, int rows, String schema, String next) {}
 
     private final Map<InboxStatement, String> templates;
-    /** Has at most one entry of a statement for each size of a batch. */
+    /** Has a few entries for each schema and size of a batch. */
     private final Map<Key, Sql> statements = new ConcurrentHashMap<>();
 
     Dialect(String file) {
@@ -54,22 +50,33 @@ enum Dialect {
         };
     }
 
-    /** Fails for a statement that this database does not need. */
-    Sql statement(InboxStatement name, int rows) {
-        return statements.computeIfAbsent(new Key(name, rows), key -> {
-            var template = templates.get(name);
-            Assert.state(template != null, () -> this + " does not need the statement " + name.nameInFile());
-            var parts = template.split("[{}]", -1);
-            var placeholders = new ArrayList<Placeholder>();
-            var text = new StringBuilder(withPlaceholders(parts[0], 0, placeholders));
-            if (parts.length > 1) {
-                for (int row = 0; row < rows; row++) {
-                    text.append(row == 0 ? "" : ", ").append(withPlaceholders(parts[1], row, placeholders));
-                }
-                text.append(withPlaceholders(parts[2], 0, placeholders));
+    /** Returns a statement that has no parameters and no schema. Fails if this database does not need it. */
+    String text(InboxStatement name) {
+        var template = templates.get(name);
+        Assert.state(template != null, () -> this + " does not need the statement " + name.nameInFile());
+        return template;
+    }
+
+    /** The schema is quoted. {@code next} is null, or a statement without parameters that follows in the same request. */
+    Sql statement(InboxStatement name, int rows, String schema, String next) {
+        return statements.computeIfAbsent(new Key(name, rows, schema, next), this::expand);
+    }
+
+    private Sql expand(Key key) {
+        var parts = text(key.name()).split("[{}]", -1);
+        var placeholders = new ArrayList<Placeholder>();
+        var sql = new StringBuilder(withPlaceholders(parts[0], 0, placeholders));
+        if (parts.length > 1) {
+            for (int row = 0; row < key.rows(); row++) {
+                sql.append(row == 0 ? "" : ", ").append(withPlaceholders(parts[1], row, placeholders));
             }
-            return new Sql(text.toString(), List.copyOf(placeholders));
-        });
+            sql.append(withPlaceholders(parts[2], 0, placeholders));
+        }
+        if (key.next() != null) {
+            sql.append("; ").append(key.next());
+        }
+        // The schema comes last, because its name may look like a parameter.
+        return new Sql(sql.toString().replace("$schema", key.schema()), List.copyOf(placeholders));
     }
 
     private static String withPlaceholders(String part, int row, List<Placeholder> placeholders) {

@@ -20,6 +20,17 @@ final class HikariPools {
         find(dataSource).ifPresent(pool -> pool.evictConnection(connection));
     }
 
+    /** True if the pool's connections come straight from pgjdbc, so that no other library reads their SQL. */
+    static boolean isPlainPgjdbc(DataSource dataSource) {
+        if (dataSource.getClass() != HikariDataSource.class) {
+            return false;
+        }
+        var pool = (HikariDataSource) dataSource;
+        return pool.getDataSource() == null && pool.getDataSourceClassName() == null
+                && (pool.getDriverClassName() == null || pool.getDriverClassName().equals("org.postgresql.Driver"))
+                && pool.getJdbcUrl() != null && pool.getJdbcUrl().startsWith("jdbc:postgresql:");
+    }
+
     private static Optional<HikariDataSource> find(DataSource dataSource) {
         return Optional.ofNullable(DataSourceUnwrapper.unwrap(dataSource, HikariConfigMXBean.class, HikariDataSource.class));
     }

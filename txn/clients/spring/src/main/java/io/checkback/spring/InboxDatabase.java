@@ -5,10 +5,11 @@ import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Comparator;
+import java.util.HashSet;
 import java.util.List;
-import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
@@ -43,6 +44,7 @@ final class InboxDatabase {
     /** Cleanup cannot have deleted the row of a message that is younger than this, so the horizon is not queried. */
     private static final long RECENT_MS = 3_600_000;
     private static final int MAX_CONFLICT_RETRIES = 20;
+    private static final int MAX_SELECTED_KEYS = 256;
     /** A connection that does not answer a ping in this time counts as lost. */
     private static final int PING_TIMEOUT_SECONDS = 3;
     private static final String ENDED_EARLY =
@@ -106,7 +108,7 @@ final class InboxDatabase {
         }
         var status = transact(call, TransactionDefinition.withDefaults(), jdbc -> {
             // This matches no row, but needs the table and a writable server.
-            execute(jdbc, InboxStatement.RETAIN, List.of(Map.of("row_key", new byte[0], "born_ms", 0L)));
+            execute(jdbc, InboxStatement.RETAIN, List.of(new InboxRow(0, 0, new byte[0], null)));
             if (query(jdbc, InboxStatement.DURABLE, List.of(), (row, index) -> true).isEmpty()) {
                 throw new DatabaseUnavailableException(
                         "the database could lose commits in a power cut or a failover: see docs/reference/guarantees.md. "
@@ -148,7 +150,12 @@ final class InboxDatabase {
             if (database.dialect() == Dialect.POSTGRESQL) {
                 execute(jdbc, InboxStatement.PREFER_INDEX, List.of());
             }
-            var keys = query(jdbc, InboxStatement.SELECT, parametersOf(rows), (row, index) -> ByteBuffer.wrap(row.getBytes(1)));
+            Set<ByteBuffer> keys = new HashSet<>();
+            for (int from = 0; from < rows.size(); from += MAX_SELECTED_KEYS) {
+                var part = padded(rows.subList(from, Math.min(from + MAX_SELECTED_KEYS, rows.size())));
+                List<ByteBuffer> found = query(jdbc, InboxStatement.SELECT, part, (row, index) -> ByteBuffer.wrap(row.getBytes(1)));
+                keys.addAll(found);
+            }
             var first = readStatus(jdbc);
             var status = first;
             for (long pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, 200)) {
@@ -157,7 +164,7 @@ final class InboxDatabase {
                     throw new DatabaseUnavailableException("the primary or its standbys have changed since the commit", null);
                 }
                 if (status.replicated() >= first.written()) {
-                    return Set.copyOf(keys);
+                    return keys;
                 }
                 if (System.nanoTime() - first.readAtNanos() > STANDBY_TIMEOUT_NANOS) {
                     throw new DatabaseUnavailableException(NO_STANDBY, null);
@@ -166,6 +173,15 @@ final class InboxDatabase {
                 status = readStatus(jdbc);
             }
         });
+    }
+
+    /** Repeats a row up to a power of two, so that a connection prepares only a few statements. */
+    private static List<InboxRow> padded(List<InboxRow> rows) {
+        var padded = new ArrayList<>(rows);
+        while (Integer.bitCount(padded.size()) != 1) {
+            padded.add(rows.get(0));
+        }
+        return padded;
     }
 
     private String findSchema(JdbcTemplate jdbc) {
@@ -187,25 +203,26 @@ final class InboxDatabase {
 
     /** Returns false for a duplicate. */
     private boolean insertAndHandle(InboxCall call, JdbcTemplate jdbc, List<InboxRow> rows, Runnable handler, Duration timeout) {
-        if (database.dialect() == Dialect.MYSQL) {
-            runAfterEnd(jdbc.execute((Connection it) -> it), Dialect.MYSQL.statement(InboxStatement.END, 0).text());
-            execute(jdbc, InboxStatement.BEGIN, List.of(Map.of("timeout_ms", timeout.toMillis())));
+        var dialect = database.dialect();
+        if (dialect == Dialect.MYSQL) {
+            runAfterEnd(jdbc.execute((Connection it) -> it), dialect.text(InboxStatement.END));
+            execute(jdbc, statement(InboxStatement.BEGIN, rows, null), rows, timeout);
         }
-        var parameters = parametersOf(rows);
-        parameters.get(0).put("timeout_ms", timeout.toMillis());
+        boolean guardsEarly = dialect == Dialect.POSTGRESQL && database.acceptsSeveralStatements();
+        var insert = statement(InboxStatement.INSERT, rows, guardsEarly ? dialect.text(InboxStatement.GUARD) : null);
         call.isInserting = true;
-        int inserted = execute(jdbc, InboxStatement.INSERT, parameters);
+        int inserted = execute(jdbc, insert, rows, timeout);
         call.isInserting = false;
         if (inserted < rows.size()) {
             if (rows.size() > 1) {
                 // No portable statement says which rows an insert has skipped, so the caller splits the batch.
                 throw new RejectedBatchException("the batch has a duplicate");
             }
-            execute(jdbc, InboxStatement.RETAIN, parameters);
+            execute(jdbc, statement(InboxStatement.RETAIN, rows, guardsEarly ? dialect.text(InboxStatement.RELEASE) : null), rows, timeout);
             return false;
         }
         requireRemembered(jdbc, rows);
-        if (database.dialect() == Dialect.POSTGRESQL) {
+        if (dialect == Dialect.POSTGRESQL && !guardsEarly) {
             execute(jdbc, InboxStatement.GUARD, List.of());
         }
         call.extend(timeout);
@@ -220,7 +237,7 @@ final class InboxDatabase {
             throw new CheckbackException("the handler has exceeded its timeout of " + timeout.toSeconds() + " s");
         }
         try {
-            if (execute(jdbc, InboxStatement.RELEASE, parameters) != rows.size() && database.dialect() != Dialect.POSTGRESQL) {
+            if (execute(jdbc, statement(InboxStatement.RELEASE, rows, null), rows, timeout) != rows.size() && dialect == Dialect.MYSQL) {
                 throw new CheckbackException(ENDED_EARLY);
             }
         } catch (DataAccessException cause) {
@@ -235,7 +252,7 @@ final class InboxDatabase {
             if (System.currentTimeMillis() - oldest.bornMs() < RECENT_MS) {
                 return;
             }
-            List<Long> found = query(jdbc, InboxStatement.HORIZON, parametersOf(List.of(oldest)), (row, index) -> row.getLong(1));
+            List<Long> found = query(jdbc, InboxStatement.HORIZON, List.of(oldest), (row, index) -> row.getLong(1));
             if (found.isEmpty()) {
                 return;
             }
@@ -354,41 +371,44 @@ final class InboxDatabase {
         });
     }
 
-    /** Returns the number of changed rows. */
-    private int execute(JdbcTemplate jdbc, InboxStatement name, List<Map<String, Object>> rows) {
-        var sql = database.dialect().statement(name, rows.size());
-        return jdbc.execute(sql.in(schema.get()), (PreparedStatement statement) -> {
-            bind(statement, sql, rows);
+    private Dialect.Sql statement(InboxStatement name, List<InboxRow> rows, String next) {
+        return database.dialect().statement(name, rows.size(), schema.get(), next);
+    }
+
+    private void execute(JdbcTemplate jdbc, InboxStatement name, List<InboxRow> rows) {
+        execute(jdbc, statement(name, rows, null), rows, Duration.ZERO);
+    }
+
+    /** Returns the number of rows that the first statement has changed. */
+    private static int execute(JdbcTemplate jdbc, Dialect.Sql sql, List<InboxRow> rows, Duration timeout) {
+        return jdbc.execute(sql.text(), (PreparedStatement statement) -> {
+            bind(statement, sql, rows, timeout);
             statement.execute();
             return statement.getUpdateCount();
         });
     }
 
-    private <T> List<T> query(JdbcTemplate jdbc, InboxStatement name, List<Map<String, Object>> rows, RowMapper<T> mapper) {
-        var sql = database.dialect().statement(name, rows.size());
-        return jdbc.query(sql.in(schema.get()), statement -> bind(statement, sql, rows), mapper);
+    private <T> List<T> query(JdbcTemplate jdbc, InboxStatement name, List<InboxRow> rows, RowMapper<T> mapper) {
+        var sql = statement(name, rows, null);
+        return jdbc.query(sql.text(), statement -> bind(statement, sql, rows, Duration.ZERO), mapper);
     }
 
-    private static void bind(PreparedStatement statement, Dialect.Sql sql, List<Map<String, Object>> rows) throws SQLException {
+    private static void bind(PreparedStatement statement, Dialect.Sql sql, List<InboxRow> rows, Duration timeout) throws SQLException {
+        long nowMs = System.currentTimeMillis();
         int index = 0;
         for (var placeholder : sql.placeholders()) {
             var row = rows.get(placeholder.row());
-            var name = placeholder.name();
-            if (row.get(name) instanceof Long number) {
-                statement.setLong(++index, number);
-            } else {
-                var bytes = (byte[]) row.get(name);
-                if (bytes == null && !row.containsKey(name)) {
-                    throw new IllegalStateException("no value is named " + name + " in " + sql.text());
-                }
-                statement.setBytes(++index, bytes);
+            index++;
+            switch (placeholder.name()) {
+                case "subscription_id" -> statement.setLong(index, row.subscriptionId());
+                case "born_ms" -> statement.setLong(index, row.bornMs());
+                case "row_key" -> statement.setBytes(index, row.rowKey());
+                case "message_id" -> statement.setBytes(index, row.messageId());
+                case "now_ms" -> statement.setLong(index, nowMs);
+                case "timeout_ms" -> statement.setLong(index, timeout.toMillis());
+                default -> throw new IllegalStateException("no value is named " + placeholder.name() + " in " + sql.text());
             }
         }
-    }
-
-    private static List<Map<String, Object>> parametersOf(List<InboxRow> rows) {
-        long nowMs = System.currentTimeMillis();
-        return rows.stream().map(row -> row.parameters(nowMs)).toList();
     }
 
     private static void pause(long durationMs) {

@@ -6,9 +6,7 @@ import static java.util.Objects.requireNonNullElse;
 import java.nio.ByteBuffer;
 import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
-import java.util.HashMap;
 import java.util.HexFormat;
-import java.util.Map;
 import java.util.function.Function;
 
 /**
@@ -35,13 +33,6 @@ record InboxRow(long subscriptionId, long bornMs, byte[] rowKey, byte[] messageI
         boolean isIdentity = key.equals(identity);
         return new InboxRow(subscriptionId(group, message.topic()), bornMsWithDelay(message),
                 rowKey(isIdentity ? message.id() : "", key, digest), isIdentity ? null : bytes(identity));
-    }
-
-    Map<String, Object> parameters(long nowMs) {
-        var values = new HashMap<String, Object>(
-                Map.of("subscription_id", subscriptionId, "now_ms", nowMs, "born_ms", bornMs, "row_key", rowKey));
-        values.put("message_id", messageId);
-        return values;
     }
 
     /** A message without a born time counts as sent now. */

@@ -19,21 +19,27 @@ class InboxStatementTest {
     @Test
     void fileOfEachDatabaseLoads() {
         for (var dialect : Dialect.values()) {
-            var placeholders = dialect.statement(InboxStatement.SELECT, 1).placeholders();
+            var placeholders = dialect.statement(InboxStatement.SELECT, 1, "shop", null).placeholders();
             assertEquals(List.of(new Placeholder(0, "row_key")), placeholders, dialect.name());
         }
     }
 
     @Test
     void parameterOutsideTheRepeatedPartHasOneValue() {
-        var placeholders = Dialect.POSTGRESQL.statement(InboxStatement.INSERT, 2).placeholders();
+        var placeholders = Dialect.POSTGRESQL.statement(InboxStatement.INSERT, 2, "shop", null).placeholders();
         var last = List.of(new Placeholder(1, "message_id"), new Placeholder(0, "timeout_ms"));
         assertEquals(last, placeholders.subList(9, placeholders.size()));
     }
 
     @Test
+    void schemaMayLookLikeAParameter() {
+        var sql = Dialect.MYSQL.statement(InboxStatement.SELECT, 2, "`$row_key`", null).text();
+        assertEquals("SELECT row_key FROM `$row_key`.checkback_inbox WHERE born_ms >= 0 AND row_key IN (?, ?)", sql);
+    }
+
+    @Test
     void unneededStatementCannotRun() {
-        assertThrows(IllegalStateException.class, () -> Dialect.MYSQL.statement(InboxStatement.GUARD, 0));
+        assertThrows(IllegalStateException.class, () -> Dialect.MYSQL.text(InboxStatement.GUARD));
     }
 
     @Test
