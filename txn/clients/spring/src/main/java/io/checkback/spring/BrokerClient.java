@@ -2,32 +2,37 @@ package io.checkback.spring;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import io.checkback.spring.Dispatcher.Delivery;
 import io.checkback.spring.wire.AckMessageEntry;
 import io.checkback.spring.wire.AckMessageRequest;
+import io.checkback.spring.wire.AckMessageResponse;
 import io.checkback.spring.wire.ChangeInvisibleDurationRequest;
+import io.checkback.spring.wire.ChangeInvisibleDurationResponse;
 import io.checkback.spring.wire.ClientType;
 import io.checkback.spring.wire.Code;
 import io.checkback.spring.wire.FilterExpression;
 import io.checkback.spring.wire.FilterType;
 import io.checkback.spring.wire.HeartbeatRequest;
+import io.checkback.spring.wire.HeartbeatResponse;
 import io.checkback.spring.wire.Message;
 import io.checkback.spring.wire.MessageQueue;
 import io.checkback.spring.wire.MessagingServiceGrpc;
-import io.checkback.spring.wire.MessagingServiceGrpc.MessagingServiceBlockingStub;
 import io.checkback.spring.wire.NotifyClientTerminationRequest;
+import io.checkback.spring.wire.NotifyClientTerminationResponse;
 import io.checkback.spring.wire.QueryRouteRequest;
+import io.checkback.spring.wire.QueryRouteResponse;
 import io.checkback.spring.wire.ReceiveMessageRequest;
+import io.checkback.spring.wire.ReceiveMessageResponse;
 import io.checkback.spring.wire.Resource;
 import io.checkback.spring.wire.Status;
+import io.grpc.CallOptions;
 import io.grpc.ChannelCredentials;
 import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
 import io.grpc.StatusRuntimeException;
 import io.grpc.TlsChannelCredentials;
-import io.grpc.stub.MetadataUtils;
 import java.io.File;
 import java.io.IOException;
 import java.net.URI;
@@ -36,13 +41,11 @@ import java.time.Duration;
 import java.time.Instant;
 import java.time.ZoneOffset;
 import java.time.format.DateTimeFormatter;
-import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
 import javax.crypto.Mac;
 import javax.crypto.spec.SecretKeySpec;
@@ -56,6 +59,10 @@ final class BrokerClient {
     private static final String VERSION = "0.1.0";
     /** A consumer that stops waits for its open receives, because a cancelled one may lose a message, which then uses an attempt. */
     private static final Duration LONG_POLL = Duration.ofSeconds(2);
+    /** Lets the largest response arrive on a slow link. Pings detect a dead one. */
+    private static final Duration DOWNLOAD_TIMEOUT = Duration.ofMinutes(5);
+    private static final int PING_INTERVAL_SECONDS = 10;
+    private static final int PING_TIMEOUT_SECONDS = 5;
     /** This is above gRPC's default of 4 MiB, which a body alone may take. */
     private static final int MAX_RESPONSE_BYTES = 16 << 20;
     /** The broker keeps this much of a handler's error. */
@@ -72,24 +79,20 @@ final class BrokerClient {
         }
     }
 
-    /** A received message. Each change of its invisible time replaces its receipt handle, so it locks this object. */
-    static final class Receipt {
-        final Delivery delivery;
-        final long offset;
-        /** While this is true, an expiry uses no attempt. */
-        boolean isSuspended;
-        private String receiptHandle;
+    /** The broker has responded with an error of the client's making. */
+    static final class StatusException extends CheckbackException {
+        private static final long serialVersionUID = 1;
 
-        private Receipt(ConsumerOptions options, Message received) {
-            var system = received.getSystemProperties();
-            long bornMs = system.getBornTimestamp().getSeconds() * 1000 + system.getBornTimestamp().getNanos() / 1_000_000;
-            var message = new ReceivedMessage(system.getMessageId(), options.topic(), received.getBody().toByteArray(),
-                    system.getTag().isEmpty() ? null : system.getTag(), List.copyOf(system.getKeysList()),
-                    received.getUserPropertiesMap(), bornMs, Math.max(system.getDeliveryAttempt(), 1),
-                    system.getMessageGroup().isEmpty() ? null : system.getMessageGroup());
-            delivery = new Delivery(message, system.getQueueId(), options.ordered());
-            offset = system.getQueueOffset();
-            receiptHandle = system.getReceiptHandle();
+        private final int code;
+
+        StatusException(String message, int code) {
+            super(message);
+            this.code = code;
+        }
+
+        /** The broker will reject the same call again, until somebody changes a user, a topic or a group. */
+        boolean isRejection() {
+            return code != Code.TOO_MANY_REQUESTS_VALUE;
         }
     }
 
@@ -131,7 +134,7 @@ final class BrokerClient {
         // Only a call that has no effect may go to the next address at once.
         for (int tries = 1; ; tries++) {
             try {
-                call(Duration.ZERO, new Metadata(), stub -> stub.queryRoute(request).getStatus());
+                call(MessagingServiceGrpc.getQueryRouteMethod(), new Metadata(), request, QueryRouteResponse::getStatus);
                 return;
             } catch (UnreachableException outage) {
                 if (tries == addresses.size()) {
@@ -147,10 +150,10 @@ final class BrokerClient {
         headers.put(key("x-checkback-topic"), options.topic());
         headers.put(Metadata.Key.of("x-checkback-tags-bin", Metadata.BINARY_BYTE_MARSHALLER), options.tags().getBytes(UTF_8));
         var request = HeartbeatRequest.newBuilder().setGroup(group).setClientType(ClientType.SIMPLE_CONSUMER).build();
-        call(Duration.ZERO, headers, stub -> stub.heartbeat(request).getStatus());
+        call(MessagingServiceGrpc.getHeartbeatMethod(), headers, request, HeartbeatResponse::getStatus);
     }
 
-    List<Receipt> receive(int count) {
+    List<Task> receive(int count) {
         var headers = new Metadata();
         headers.put(key("x-checkback-consume-from"), "first");
         headers.put(key("x-checkback-consume-order"), options.ordered() ? "true" : "key");
@@ -162,44 +165,45 @@ final class BrokerClient {
                 .setInvisibleDuration(toProto(properties.invisibleTimeOrDefault()))
                 .setLongPollingTimeout(toProto(LONG_POLL))
                 .build();
-        var receipts = new ArrayList<Receipt>();
-        call(LONG_POLL, headers, stub -> {
-            var status = Status.getDefaultInstance();
-            for (var responses = stub.receiveMessage(request); responses.hasNext(); ) {
-                var response = responses.next();
-                if (response.hasStatus()) {
-                    status = response.getStatus();
-                } else if (response.hasMessage()) {
-                    receipts.add(new Receipt(options, response.getMessage()));
-                }
-            }
-            return status;
-        });
-        return receipts;
+        var current = channel();
+        var call = start(current, MessagingServiceGrpc.getReceiveMessageMethod(), headers, request, DOWNLOAD_TIMEOUT);
+        // The status precedes the messages.
+        call.requireResponseWithin(LONG_POLL.plus(properties.requestTimeout()));
+        List<ReceiveMessageResponse> responses = await(current, call, ReceiveMessageResponse::getStatus);
+        return responses.stream().filter(ReceiveMessageResponse::hasMessage).map(it -> newTask(it.getMessage())).toList();
     }
 
-    void acknowledge(List<Receipt> receipts) {
+    private Task newTask(Message received) {
+        var system = received.getSystemProperties();
+        long bornMs = system.getBornTimestamp().getSeconds() * 1000 + system.getBornTimestamp().getNanos() / 1_000_000;
+        var message = new ReceivedMessage(system.getMessageId(), options.topic(), received.getBody().toByteArray(),
+                system.getTag().isEmpty() ? null : system.getTag(), List.copyOf(system.getKeysList()),
+                received.getUserPropertiesMap(), bornMs, Math.max(system.getDeliveryAttempt(), 1),
+                system.getMessageGroup().isEmpty() ? null : system.getMessageGroup());
+        return new Task(message, system.getQueueId(), system.getQueueOffset(), system.getReceiptHandle());
+    }
+
+    void acknowledge(List<Task> tasks) {
         var request = AckMessageRequest.newBuilder().setGroup(group).setTopic(topic);
-        for (var receipt : receipts) {
-            request.addEntries(
-                    AckMessageEntry.newBuilder().setMessageId(receipt.delivery.message.id()).setReceiptHandle(receipt.receiptHandle));
+        for (var task : tasks) {
+            request.addEntries(AckMessageEntry.newBuilder().setMessageId(task.message.id()).setReceiptHandle(task.receiptHandle));
         }
-        call(Duration.ZERO, new Metadata(), stub -> stub.ackMessage(request.build()).getStatus());
+        call(MessagingServiceGrpc.getAckMessageMethod(), new Metadata(), request.build(), AckMessageResponse::getStatus);
     }
 
-    /** Makes the message invisible for this time from now. */
-    void hide(Receipt receipt, Duration duration, boolean suspend) {
-        hide(receipt, duration, suspend, new Metadata());
+    /** Makes the message invisible for this time from now. Returns the wait for the response, which replaces the receipt handle. */
+    Runnable hide(Task task, Duration duration, boolean suspend) {
+        return hide(task, duration, suspend, new Metadata());
     }
 
-    /** Returns a message whose handler has thrown, with its error. */
-    void report(Receipt receipt, FailureReport report) {
+    /** Hides a message whose handler has thrown, and sends its error along. */
+    Runnable report(Task task, FailureReport report) {
         var headers = new Metadata();
-        headers.put(Metadata.Key.of("x-checkback-error-bin", Metadata.BINARY_BYTE_MARSHALLER), describe(receipt.delivery.failure));
+        headers.put(Metadata.Key.of("x-checkback-error-bin", Metadata.BINARY_BYTE_MARSHALLER), describe(task.failure));
         if (report.outcome() != null) {
             headers.put(key("x-checkback-outcome"), report.outcome());
         }
-        hide(receipt, report.invisibleTime(), report.suspend(), headers);
+        return hide(task, report.invisibleTime(), report.suspend(), headers);
     }
 
     /** Returns the type and the message of a failure and of its cause. The broker replaces a character that the limit has cut. */
@@ -213,47 +217,53 @@ final class BrokerClient {
         return Arrays.copyOf(bytes, Math.min(bytes.length, MAX_ERROR_BYTES));
     }
 
-    private void hide(Receipt receipt, Duration duration, boolean suspend, Metadata headers) {
-        synchronized (receipt) {
-            receipt.isSuspended = suspend;
-            var request = ChangeInvisibleDurationRequest.newBuilder()
-                    .setGroup(group)
-                    .setTopic(topic)
-                    .setMessageId(receipt.delivery.message.id())
-                    .setReceiptHandle(receipt.receiptHandle)
-                    .setInvisibleDuration(toProto(duration))
-                    .setSuspend(suspend)
-                    .build();
-            call(Duration.ZERO, headers, stub -> {
-                var response = stub.changeInvisibleDuration(request);
-                if (response.getStatus().getCode() == Code.OK) {
-                    receipt.receiptHandle = response.getReceiptHandle();
-                }
-                return response.getStatus();
-            });
-        }
+    private Runnable hide(Task task, Duration duration, boolean suspend, Metadata headers) {
+        var request = ChangeInvisibleDurationRequest.newBuilder()
+                .setGroup(group)
+                .setTopic(topic)
+                .setMessageId(task.message.id())
+                .setReceiptHandle(task.receiptHandle)
+                .setInvisibleDuration(toProto(duration))
+                .setSuspend(suspend)
+                .build();
+        var current = channel();
+        var call = start(current, MessagingServiceGrpc.getChangeInvisibleDurationMethod(), headers, request, properties.requestTimeout());
+        return () -> {
+            List<ChangeInvisibleDurationResponse> responses = await(current, call, ChangeInvisibleDurationResponse::getStatus);
+            if (responses.get(0).getStatus().getCode() == Code.OK) {
+                task.receiptHandle = responses.get(0).getReceiptHandle();
+            }
+        };
     }
 
     void leave() {
         var request = NotifyClientTerminationRequest.newBuilder().setGroup(group).build();
-        call(Duration.ZERO, new Metadata(), stub -> stub.notifyClientTermination(request).getStatus());
+        call(MessagingServiceGrpc.getNotifyClientTerminationMethod(), new Metadata(), request, NotifyClientTerminationResponse::getStatus);
     }
 
+    /** Cancels a download that has outlasted the consumer. The broker takes the messages of a broken stream back. */
     synchronized void close() {
         isClosed = true;
-        discard(channel);
+        if (channel != null) {
+            channel.shutdownNow();
+        }
     }
 
-    private void call(Duration wait, Metadata headers, Function<MessagingServiceBlockingStub, Status> request) {
+    private <Q, R> void call(MethodDescriptor<Q, R> method, Metadata headers, Q request, Function<R, Status> statusOf) {
         var current = channel();
-        var responseHeaders = new AtomicReference<Metadata>();
-        var stub = MessagingServiceGrpc.newBlockingStub(current)
-                .withDeadlineAfter(wait.plus(properties.requestTimeout()).toMillis(), TimeUnit.MILLISECONDS)
-                .withInterceptors(MetadataUtils.newAttachHeadersInterceptor(sign(headers)),
-                        MetadataUtils.newCaptureMetadataInterceptor(responseHeaders, new AtomicReference<>()));
-        Status status;
+        await(current, start(current, method, headers, request, properties.requestTimeout()), statusOf);
+    }
+
+    private <Q, R> BrokerCall<R> start(ManagedChannel current, MethodDescriptor<Q, R> method, Metadata headers, Q request, Duration limit) {
+        var deadline = CallOptions.DEFAULT.withDeadlineAfter(limit.toMillis(), TimeUnit.MILLISECONDS);
+        return BrokerCall.start(current.newCall(method, deadline), sign(headers), request);
+    }
+
+    /** Returns the responses. Fails unless Checkback's broker has accepted the request. */
+    private <R> List<R> await(ManagedChannel current, BrokerCall<R> call, Function<R, Status> statusOf) {
+        List<R> responses;
         try {
-            status = request.apply(stub);
+            responses = call.awaitResponses();
         } catch (StatusRuntimeException failure) {
             discard(current);
             var message = "the call to " + current.authority() + " failed (" + NestedExceptionUtils.getMostSpecificCause(failure)
@@ -264,6 +274,7 @@ final class BrokerClient {
             };
             throw isOutage ? new UnreachableException(message, failure) : new CheckbackException(message, failure);
         }
+        var status = responses.stream().map(statusOf).filter(it -> it.getCodeValue() != 0).findFirst().orElse(Status.getDefaultInstance());
         var rejection = status.getMessage() + " (status " + status.getCodeValue() + ")";
         if (status.getCodeValue() >= Code.INTERNAL_ERROR_VALUE) {
             // This broker may be cut off from its master.
@@ -271,11 +282,12 @@ final class BrokerClient {
             throw new UnreachableException(rejection, null);
         }
         if (status.getCode() != Code.OK && status.getCode() != Code.MESSAGE_NOT_FOUND) {
-            throw new CheckbackException(rejection);
+            throw new StatusException(rejection, status.getCodeValue());
         }
-        if (!responseHeaders.get().containsKey(key("x-checkback-broker"))) {
+        if (!call.hasHeader(key("x-checkback-broker"))) {
             throw new CheckbackException("the server is not a Checkback broker: Apache RocketMQ's proxy is not supported");
         }
+        return responses;
     }
 
     private synchronized ManagedChannel channel() {
@@ -285,6 +297,10 @@ final class BrokerClient {
             nextAddress = (nextAddress + 1) % addresses.size();
             channel = Grpc.newChannelBuilder("dns:///" + address.getAuthority(), credentials)
                     .maxInboundMessageSize(MAX_RESPONSE_BYTES)
+                    .keepAliveTime(PING_INTERVAL_SECONDS, TimeUnit.SECONDS)
+                    .keepAliveTimeout(PING_TIMEOUT_SECONDS, TimeUnit.SECONDS)
+                    // No BrokerCall blocks, so the network thread may run its callbacks.
+                    .directExecutor()
                     .build();
         }
         return channel;

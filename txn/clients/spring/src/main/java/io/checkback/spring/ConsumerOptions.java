@@ -8,7 +8,7 @@ import org.springframework.util.Assert;
 /** What a consumer receives, and how it runs its handler. {@link InboxListener} explains each value. */
 public record ConsumerOptions(String group, String topic, String tags, boolean ordered, int concurrency, int batchSize) {
     static final int DEFAULT_CONCURRENCY = 4;
-    /** The most messages that the broker returns for one request. */
+    /** The most messages that share a transaction. */
     static final int MAX_BATCH_SIZE = 32;
     private static final int MAX_CONCURRENCY = 1000;
 
@@ -29,14 +29,5 @@ public record ConsumerOptions(String group, String topic, String tags, boolean o
     Set<String> tagSet() {
         var parts = tags.strip().equals("*") ? Stream.<String>empty() : Stream.of(tags.split("\\|\\|"));
         return parts.map(String::strip).filter(tag -> !tag.isEmpty()).collect(Collectors.toSet());
-    }
-
-    /** A retry may come from a member of the group that had other tags. */
-    void requireSubscribed(String tag) {
-        var subscribed = tagSet();
-        if (!subscribed.isEmpty() && !subscribed.contains(tag)) {
-            throw new CheckbackException("the message has the tag " + tag + ", but this consumer subscribes to " + tags
-                    + ": run a consumer of the group with that tag");
-        }
     }
 }

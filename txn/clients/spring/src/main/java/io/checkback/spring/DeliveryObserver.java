@@ -14,6 +14,9 @@ public interface DeliveryObserver {
         POSTPONED
     }
 
-    /** Runs before the acknowledgement. {@code duration} is that of the message's last transaction or call, or zero. */
+    /**
+     * Runs before the acknowledgement, and all of the consumer's acknowledgements wait for it. {@code duration} is that of the
+     * message's last transaction or call, or zero.
+     */
     void afterDelivery(String group, ReceivedMessage message, Outcome outcome, Duration duration);
 }

@@ -91,8 +91,8 @@ public class Inbox {
         }
         var shard = databaseOf(message);
         var rows = List.of(rowOf(group, message));
-        var commit = shard.commit(new InboxCall(), definition, rows, handler);
-        if (shard.confirm(new InboxCall(), rows, List.of(commit)).isEmpty()) {
+        var commit = shard.commit(shard.newCall(), definition, rows, handler);
+        if (shard.confirm(shard.newCall(), rows, List.of(commit)).isEmpty()) {
             throw new CheckbackException(NOT_COMMITTED);
         }
         return commit.isNew();

@@ -3,21 +3,14 @@ package io.checkback.spring;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.Semaphore;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
 import java.util.function.Consumer;
-import java.util.function.Supplier;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 
-/** One call of an {@link InboxDatabase} or a handler. A consumer abandons it once it has expired, and then it does not commit. */
+/** One call of an {@link InboxDatabase} or a handler. The {@link Watchdog} abandons an expired one, which then does not commit. */
 final class InboxCall {
     /** The time for the inbox's own statements before a handler, and for those after it. */
     private static final Duration STEP_TIMEOUT = Duration.ofSeconds(10);
-    /** Each abandoned call keeps a thread. Beyond this limit, consumers wait for theirs. */
-    private static final Semaphore ABANDONED_CALLS = new Semaphore(64);
     private static final Log LOG = LogFactory.getLog(InboxCall.class);
 
     static final class AbandonedException extends CheckbackException {
@@ -28,49 +21,58 @@ final class InboxCall {
         }
     }
 
+    /** The watchdog limits this call. Only the calling thread uses this field. */
+    boolean isSupervised;
     volatile boolean isInserting;
     volatile boolean hasRunHandler;
     /** The handler has returned or thrown before its timeout. */
     volatile boolean hasHandlerEndedInTime;
     /** The handler's transaction has not committed, and its connection has outlived it. */
     volatile boolean hasRolledBack;
+    private final Consumer<InboxCall> onAbandon;
     private volatile long expiresAtNanos = System.nanoTime() + STEP_TIMEOUT.toNanos();
     private volatile boolean isAbandoned;
     /** The transaction's connection. Null before it is known, and once it may be back in the pool. */
     private Connection connection;
 
-    /** Supervises a handler that has no transaction. */
-    static void runWithin(Duration timeout, Supplier<Object> handler) {
-        var call = new InboxCall();
-        call.hasRunHandler = true;
-        call.expiresAtNanos = System.nanoTime() + timeout.toNanos();
-        call.supervise(handler, () -> {});
+    InboxCall(Consumer<InboxCall> onAbandon) {
+        this.onAbandon = onAbandon;
     }
 
-    /** Runs the work in another thread, and throws once this call has expired. It does not interrupt that thread. */
-    <T> T supervise(Supplier<T> work, Runnable onAbandon) {
-        var result = Background.start(work);
-        while (true) {
-            try {
-                return result.get(Math.max(expiresAtNanos - System.nanoTime(), 100_000_000), TimeUnit.NANOSECONDS);
-            } catch (ExecutionException failure) {
-                if (failure.getCause() instanceof RuntimeException unchecked) {
-                    throw unchecked;
-                }
-                throw hasRunHandler
-                        ? new CheckbackException("the handler has thrown " + failure.getCause(), failure.getCause())
-                        : new DatabaseUnavailableException("the inbox has failed", failure.getCause());
-            } catch (TimeoutException | InterruptedException notYet) {
-                if (System.nanoTime() - expiresAtNanos > 0 && ABANDONED_CALLS.tryAcquire()) {
-                    result.whenComplete((value, failure) -> ABANDONED_CALLS.release());
-                    isAbandoned = true;
-                    onAbandon.run();
-                    throw hasRunHandler
-                            ? new AbandonedException()
-                            : new DatabaseUnavailableException("the database does not respond", null, isInserting);
-                }
-            }
+    /** Returns the call of a handler that has no transaction. */
+    static InboxCall ofHandler(Duration timeout) {
+        var call = new InboxCall(abandoned -> {});
+        call.hasRunHandler = true;
+        call.expiresAtNanos = System.nanoTime() + timeout.toNanos();
+        return call;
+    }
+
+    boolean isExpired() {
+        return System.nanoTime() - expiresAtNanos > 0;
+    }
+
+    /** Gives the call up, and returns its failure. */
+    RuntimeException abandon() {
+        isAbandoned = true;
+        RuntimeException failure = hasRunHandler
+                ? new AbandonedException()
+                : new DatabaseUnavailableException("the database does not respond", null, isInserting);
+        try {
+            onAbandon.accept(this);
+        } catch (RuntimeException further) {
+            failure.addSuppressed(further);
         }
+        return failure;
+    }
+
+    /** Wraps an Error, or a checked exception of another JVM language. */
+    RuntimeException asFailure(Throwable thrown) {
+        if (thrown instanceof RuntimeException unchecked) {
+            return unchecked;
+        }
+        return hasRunHandler
+                ? new CheckbackException("the handler has thrown " + thrown, thrown)
+                : new DatabaseUnavailableException("the inbox has failed", thrown);
     }
 
     /** After a failure, says whether the connection was lost or the commit may have happened. A slow handler leaves no doubt. */

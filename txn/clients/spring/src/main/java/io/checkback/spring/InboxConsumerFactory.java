@@ -25,13 +25,13 @@ public class InboxConsumerFactory {
     /** The handler runs in the inbox's transaction, as an {@link InboxListener} does. Its list has up to {@code batchSize} messages. */
     public InboxConsumer create(ConsumerOptions options, Inbox inbox, Consumer<List<ReceivedMessage>> handler) {
         var timeout = InboxDatabase.handlerTimeout(inbox.definition());
-        return new InboxConsumer(this, options, new Dispatcher(options, inbox, timeout, handler, tracing));
+        return new InboxConsumer(this, options, new Handler(inbox, timeout, handler, tracing));
     }
 
     /** The handler runs without a transaction, as an {@link AtLeastOnceListener} does. A call that exceeds the timeout has failed. */
     public InboxConsumer createAtLeastOnce(ConsumerOptions options, Duration timeout, Consumer<List<ReceivedMessage>> handler) {
         Assert.isTrue(timeout.compareTo(Duration.ZERO) > 0, "the handler's timeout must be positive");
-        return new InboxConsumer(this, options, new Dispatcher(options, null, timeout, handler, tracing));
+        return new InboxConsumer(this, options, new Handler(null, timeout, handler, tracing));
     }
 
     /** Returns the details of the health indicator. They are empty if the service is healthy. */

@@ -19,7 +19,6 @@ import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.IntConsumer;
-import java.util.function.Supplier;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.core.NestedExceptionUtils;
@@ -53,7 +52,7 @@ final class InboxDatabase {
             + " and on PostgreSQL grant pg_read_all_stats to this role";
 
     /** A commit that is not yet confirmed. The epoch is that of the server before it, or null without synchronous standbys. */
-    record Commit(boolean isNew, Long epoch) {}
+    record CommitResult(boolean isNew, Long epoch) {}
 
     private record ServerStatus(Long epoch, long written, long replicated, long readAtNanos) {}
 
@@ -80,22 +79,26 @@ final class InboxDatabase {
         this.route = route;
     }
 
-    /** Calls one of the other methods, and waits for it only until it has expired. */
-    <T> T supervise(Function<InboxCall, T> work) {
-        var call = new InboxCall();
-        return supervise(call, () -> work.apply(call));
+    InboxCall newCall() {
+        return new InboxCall(this::abort);
     }
 
-    <T> T supervise(InboxCall call, Supplier<T> work) {
-        return call.supervise(work, () -> {
-            checked = null;
-            route.accept(() -> {
-                // A handler that never returns must not keep its place in the pool.
-                call.abortConnection(database::evict);
-                if (!call.hasRunHandler && !call.isInserting) {
-                    database.discardIdleConnections();
-                }
-            });
+    private void abort(InboxCall call) {
+        checked = null;
+        route.accept(() -> {
+            // A handler that never returns must not keep its place in the pool.
+            call.abortConnection(database::evict);
+            if (!call.hasRunHandler && !call.isInserting) {
+                database.discardIdleConnections();
+            }
+        });
+    }
+
+    /** Returns false during an outage, and then checks the database from time to time. */
+    boolean isAvailable() {
+        return !outage.lasts(() -> {
+            var call = newCall();
+            Watchdog.<Long>supervise(call, () -> check(call), (epoch, failure) -> outage.endCheck(failure == null), () -> {});
         });
     }
 
@@ -126,14 +129,14 @@ final class InboxDatabase {
     }
 
     /** Inserts the rows and runs the handler in one transaction. Nothing may be acknowledged before {@link #confirm}. */
-    Commit commit(InboxCall call, TransactionDefinition definition, List<InboxRow> rows, Runnable handler) {
+    CommitResult commit(InboxCall call, TransactionDefinition definition, List<InboxRow> rows, Runnable handler) {
         var status = checked;
         boolean isRecent = status != null && System.nanoTime() - status.readAtNanos() < CHECK_INTERVAL_NANOS;
         Long epoch = isRecent ? status.epoch() : check(call);
         var timeout = handlerTimeout(definition);
         for (int retries = 0; ; retries++) {
             try {
-                return new Commit(transact(call, definition, jdbc -> insertAndHandle(call, jdbc, rows, handler, timeout)), epoch);
+                return new CommitResult(transact(call, definition, jdbc -> insertAndHandle(call, jdbc, rows, handler, timeout)), epoch);
             } catch (RuntimeException failure) {
                 if (!SqlErrors.isConflict(failure) || retries == MAX_CONFLICT_RETRIES) {
                     throw failure;
@@ -145,7 +148,7 @@ final class InboxDatabase {
     }
 
     /** Returns the keys of those rows that no failover can lose. A commit may report success after a rollback. */
-    Set<ByteBuffer> confirm(InboxCall call, List<InboxRow> rows, Collection<Commit> commits) {
+    Set<ByteBuffer> confirm(InboxCall call, List<InboxRow> rows, Collection<CommitResult> commits) {
         return transact(call, TransactionDefinition.withDefaults(), jdbc -> {
             if (database.dialect() == Dialect.POSTGRESQL) {
                 execute(jdbc, InboxStatement.PREFER_INDEX, List.of());
@@ -206,24 +209,25 @@ final class InboxDatabase {
         var dialect = database.dialect();
         if (dialect == Dialect.MYSQL) {
             runAfterEnd(jdbc.execute((Connection it) -> it), dialect.text(InboxStatement.END));
-            execute(jdbc, statement(InboxStatement.BEGIN, rows, null), rows, timeout);
+            send(call, jdbc, statement(InboxStatement.BEGIN, rows, null), rows, timeout);
         }
         boolean guardsEarly = dialect == Dialect.POSTGRESQL && database.acceptsSeveralStatements();
         var insert = statement(InboxStatement.INSERT, rows, guardsEarly ? dialect.text(InboxStatement.GUARD) : null);
         call.isInserting = true;
-        int inserted = execute(jdbc, insert, rows, timeout);
+        int inserted = send(call, jdbc, insert, rows, timeout);
         call.isInserting = false;
         if (inserted < rows.size()) {
             if (rows.size() > 1) {
                 // No portable statement says which rows an insert has skipped, so the caller splits the batch.
                 throw new RejectedBatchException("the batch has a duplicate");
             }
-            execute(jdbc, statement(InboxStatement.RETAIN, rows, guardsEarly ? dialect.text(InboxStatement.RELEASE) : null), rows, timeout);
+            var retain = statement(InboxStatement.RETAIN, rows, guardsEarly ? dialect.text(InboxStatement.RELEASE) : null);
+            send(call, jdbc, retain, rows, timeout);
             return false;
         }
         requireRemembered(jdbc, rows);
         if (dialect == Dialect.POSTGRESQL && !guardsEarly) {
-            execute(jdbc, InboxStatement.GUARD, List.of());
+            send(call, jdbc, statement(InboxStatement.GUARD, rows, null), rows, timeout);
         }
         call.extend(timeout);
         call.hasRunHandler = true;
@@ -237,7 +241,8 @@ final class InboxDatabase {
             throw new CheckbackException("the handler has exceeded its timeout of " + timeout.toSeconds() + " s");
         }
         try {
-            if (execute(jdbc, statement(InboxStatement.RELEASE, rows, null), rows, timeout) != rows.size() && dialect == Dialect.MYSQL) {
+            int released = send(call, jdbc, statement(InboxStatement.RELEASE, rows, null), rows, timeout);
+            if (dialect == Dialect.MYSQL && released != rows.size()) {
                 throw new CheckbackException(ENDED_EARLY);
             }
         } catch (DataAccessException cause) {
@@ -376,12 +381,20 @@ final class InboxDatabase {
     }
 
     private void execute(JdbcTemplate jdbc, InboxStatement name, List<InboxRow> rows) {
-        execute(jdbc, statement(name, rows, null), rows, Duration.ZERO);
+        var sql = statement(name, rows, null);
+        jdbc.execute(sql.text(), (PreparedStatement statement) -> {
+            bind(statement, sql, rows, Duration.ZERO);
+            return statement.execute();
+        });
     }
 
-    /** Returns the number of rows that the first statement has changed. */
-    private static int execute(JdbcTemplate jdbc, Dialect.Sql sql, List<InboxRow> rows, Duration timeout) {
+    /** Executes a request of the handler's transaction. Returns the number of rows that its first statement has changed. */
+    private static int send(InboxCall call, JdbcTemplate jdbc, Dialect.Sql sql, List<InboxRow> rows, Duration timeout) {
         return jdbc.execute(sql.text(), (PreparedStatement statement) -> {
+            if (call.isSupervised) {
+                // For the transaction's timeout, the driver would wake a timer thread at each statement.
+                statement.setQueryTimeout(0);
+            }
             bind(statement, sql, rows, timeout);
             statement.execute();
             return statement.getUpdateCount();

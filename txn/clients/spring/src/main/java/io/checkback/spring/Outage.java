@@ -3,7 +3,6 @@ package io.checkback.spring;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
-import java.util.function.Supplier;
 
 /** Whether a database is available, and when to check that again. */
 final class Outage {
@@ -41,16 +40,16 @@ final class Outage {
         return Collections.min(List.of(Collections.max(List.of(duration().dividedBy(2), MIN_PAUSE)), limit));
     }
 
-    /** Says whether there is an outage. If a check is due, it runs that in the background. */
-    synchronized boolean lasts(Supplier<?> check) {
+    /** Says whether there is an outage. If a check is due, it runs that in the background, which must call {@link #endCheck}. */
+    synchronized boolean lasts(Runnable check) {
         if (isActive && !isChecking && System.nanoTime() - nextCheckNanos > 0) {
             isChecking = true;
-            Background.start(check).whenComplete((result, failure) -> endCheck(failure == null));
+            Background.run(check);
         }
         return isActive;
     }
 
-    private synchronized void endCheck(boolean hasPassed) {
+    synchronized void endCheck(boolean hasPassed) {
         isChecking = false;
         isActive = !hasPassed;
         endedNanos = System.nanoTime();

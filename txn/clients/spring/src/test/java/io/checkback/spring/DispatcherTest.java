@@ -1,70 +1,80 @@
 package io.checkback.spring;
 
-import static io.checkback.spring.DeliveryObserver.Outcome.FAILED;
-import static io.checkback.spring.DeliveryObserver.Outcome.HANDLED;
-import static io.checkback.spring.DeliveryObserver.Outcome.POSTPONED;
+import static io.checkback.spring.BufferTest.receive;
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import io.checkback.spring.DeliveryObserver.Outcome;
-import io.checkback.spring.Dispatcher.Delivery;
 import java.time.Duration;
-import java.util.HashSet;
 import java.util.List;
-import java.util.Map;
-import java.util.Set;
+import java.util.Objects;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Semaphore;
 import java.util.function.Consumer;
-import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 
-/** Which messages of a receive run, for a handler without a transaction. The message a1 has the order key a, and 1 has none. */
+/** Which messages one worker runs, for a handler without a transaction. The message a1 has the order key a, and 1 has none. */
 class DispatcherTest {
+    private static final Duration TEST_TIMEOUT = Duration.ofMinutes(1);
+
     private final List<String> calls = new CopyOnWriteArrayList<>();
-    private final Set<String> stoppedScopes = new HashSet<>();
-    private Duration timeout = Duration.ofMinutes(1);
+    private Duration timeout = TEST_TIMEOUT;
+    private boolean isOrdered;
 
     @Test
     void failureHoldsBackOnlyItsKeyAndCausesNoSecondCall() {
-        var outcomes = deliver(receive(false, "a1", "b1", "a2", "1", "b2"), 1, failing("a1", new IllegalStateException()));
-        assertEquals(List.of(FAILED, HANDLED, POSTPONED, HANDLED, HANDLED), outcomes);
-        assertEquals(List.of("a1", "b1", "1", "b2"), calls);
+        var outcomes = deliver(receive(1, "a1", "b1", "a2", "1", "b2"), failing("a1", new IllegalStateException()));
+        assertEquals(List.of("FAILED", "HANDLED", "unstarted", "HANDLED", "HANDLED"), outcomes);
+        assertEquals(List.of("a1", "b1", "b2", "1"), calls);
     }
 
     @Test
     void failureWithoutAKeyHoldsBackNothing() {
-        assertEquals(List.of(FAILED, HANDLED), deliver(receive(false, "1", "2"), 1, failing("1", new IllegalStateException())));
+        assertEquals(List.of("FAILED", "HANDLED"), deliver(receive(1, "1", "2"), failing("1", new IllegalStateException())));
     }
 
     @Test
     void failureInAnOrderedConsumerHoldsBackItsQueue() {
-        assertEquals(List.of(FAILED, POSTPONED), deliver(receive(true, "a1", "b1"), 1, failing("a1", new IllegalStateException())));
+        isOrdered = true;
+        assertEquals(List.of("FAILED", "unstarted"), deliver(receive(1, "a1", "b1"), failing("a1", new IllegalStateException())));
     }
 
     @Test
     void batchIsSplitUntilOneMessageAsksForARetry() {
-        var deliveries = receive(false, "a1", "a2", "a3", "b1");
-        var outcomes = deliver(deliveries, 4, failing("a2", new RetryAfterException(Duration.ofSeconds(1))));
-        assertEquals(List.of(HANDLED, POSTPONED, POSTPONED, HANDLED), outcomes);
+        var outcomes = deliver(receive(4, "a1", "a2", "a3", "b1"), failing("a2", new RetryAfterException(Duration.ofSeconds(1))));
+        assertEquals(List.of("HANDLED", "POSTPONED", "unstarted", "HANDLED"), outcomes);
         assertEquals(List.of("a1 a2 a3 b1", "a1 a2", "a1", "a2", "b1"), calls);
-        assertNull(deliveries.get(2).failure);
     }
 
     @Test
-    void withdrawalHoldsBackItsKeyForTheRestOfTheReceive() {
-        var deliveries = receive(false, "a1", "b1");
-        deliveries.get(0).withdraw();
-        assertEquals(List.of(POSTPONED, HANDLED), deliver(deliveries, 1, id -> {}));
-        assertEquals(List.of(POSTPONED), deliver(receive(false, "a2"), 1, id -> {}));
+    void messageWithADefectFailsWithoutACall() {
+        var tasks = receive(1, "1");
+        tasks.get(0).defect = new CheckbackException("another tag");
+        assertEquals(List.of("FAILED"), deliver(tasks, id -> {}));
+        assertEquals(List.of(), calls);
     }
 
     @Test
-    void handlerThatHangsFails() {
+    void errorOfAHandlerDoesNotEndItsWorker() {
+        assertEquals(List.of("FAILED", "HANDLED"), deliver(receive(1, "1", "2"), id -> assertEquals("2", id)));
+    }
+
+    @Test
+    void interruptDoesNotReachTheNextMessage() {
+        assertEquals(List.of("HANDLED", "HANDLED"), deliver(receive(1, "1", "2"), id -> {
+            assertFalse(Thread.currentThread().isInterrupted());
+            Thread.currentThread().interrupt();
+        }));
+    }
+
+    @Test
+    void handlerThatHangsFailsAndItsWorkerIsReplaced() {
         var end = new Semaphore(0);
         timeout = Duration.ofMillis(1);
-        assertEquals(List.of(FAILED, POSTPONED), deliver(receive(false, "a1", "a2"), 1, id -> end.acquireUninterruptibly()));
-        end.release();
+        var outcomes = deliver(receive(1, "a1", "a2", "b1"), id -> end.acquireUninterruptibly());
+        end.release(2);
+        assertEquals(List.of("FAILED", "unstarted", "FAILED"), outcomes);
     }
 
     private static Consumer<String> failing(String badId, RuntimeException failure) {
@@ -75,21 +85,22 @@ class DispatcherTest {
         };
     }
 
-    private static List<Delivery> receive(boolean isOrdered, String... ids) {
-        return Stream.of(ids).map(id -> {
-            var orderKey = id.length() == 1 ? null : id.substring(0, 1);
-            return new Delivery(new ReceivedMessage(id, "PAID", new byte[0], null, List.of(), Map.of(), 0, 1, orderKey), 0, isOrdered);
-        }).toList();
-    }
-
-    private List<Outcome> deliver(List<Delivery> deliveries, int batchSize, Consumer<String> onMessage) {
-        Consumer<List<ReceivedMessage>> handler = messages -> {
+    /** Returns the outcomes once all tasks are reported. */
+    private List<String> deliver(List<Task> tasks, Consumer<String> onMessage) {
+        Consumer<List<ReceivedMessage>> function = messages -> {
             List<String> ids = messages.stream().map(ReceivedMessage::id).toList();
             calls.add(String.join(" ", ids));
             ids.forEach(onMessage);
         };
-        var options = new ConsumerOptions("texts", "PAID", "*", false, 1, batchSize);
-        new Dispatcher(options, null, timeout, handler, TracePropagation.NONE).deliver(deliveries, stoppedScopes, () -> false);
-        return deliveries.stream().map(it -> it.outcome).toList();
+        var options = new ConsumerOptions("texts", "PAID", "*", isOrdered, 1, tasks.get(0).maxBatchSize);
+        var buffer = new Buffer(1, options.batchSize(), System::nanoTime);
+        buffer.add(Run.divide(tasks, isOrdered));
+        var reports = new CountDownLatch(tasks.size());
+        var handler = new Handler(null, timeout, function, TracePropagation.NONE);
+        var workers = new Dispatcher(options, handler, buffer, ended -> ended.forEach(it -> reports.countDown()), () -> {}).start();
+        assertTrue(Background.endsWithin(reports, TEST_TIMEOUT), "each task is reported");
+        buffer.close();
+        assertTrue(Background.endsWithin(workers, TEST_TIMEOUT), "the worker ends");
+        return tasks.stream().map(it -> Objects.toString(it.outcome, "unstarted")).toList();
     }
 }

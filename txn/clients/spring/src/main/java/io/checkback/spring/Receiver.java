@@ -1,0 +1,103 @@
+package io.checkback.spring;
+
+import java.time.Duration;
+import java.util.Set;
+import java.util.concurrent.CountDownLatch;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+
+/** Keeps one receive open while a consumer's buffer has room. */
+final class Receiver {
+    private static final Log LOG = LogFactory.getLog(Receiver.class);
+    /** Keeps the consumer from spinning while the broker is down. */
+    private static final Duration RECEIVE_BACKOFF = Duration.ofSeconds(1);
+    /** How often a consumer without a database looks whether that has returned. */
+    private static final Duration OUTAGE_POLL_INTERVAL = Duration.ofMillis(100);
+
+    final BrokerHealth health;
+    private final CheckbackProperties properties;
+    private final ConsumerOptions options;
+    /** Empty for all messages. */
+    private final Set<String> tags;
+    private final Handler handler;
+    private final BrokerClient broker;
+    private final Buffer buffer;
+    private boolean hasJoined;
+
+    Receiver(CheckbackProperties properties, ConsumerOptions options, Handler handler, BrokerClient broker, Buffer buffer) {
+        this.health = new BrokerHealth(properties.broker());
+        this.properties = properties;
+        this.options = options;
+        this.tags = options.tagSet();
+        this.handler = handler;
+        this.broker = broker;
+        this.buffer = buffer;
+    }
+
+    void join() {
+        broker.queryRoute();
+        broker.heartbeat();
+        hasJoined = true;
+    }
+
+    /** Runs until the buffer is closed. {@code stopping} ends its pauses. */
+    void run(CountDownLatch stopping) {
+        for (int count = buffer.awaitRoom(); count > 0; count = buffer.awaitRoom()) {
+            try {
+                // Another consumer of the group may still reach the database.
+                if (handler.hasDatabase()) {
+                    receive(count);
+                } else {
+                    Background.endsWithin(stopping, OUTAGE_POLL_INTERVAL);
+                }
+            } catch (RuntimeException | Error failure) {
+                noteFailure(failure);
+                Background.endsWithin(stopping, RECEIVE_BACKOFF);
+            }
+        }
+    }
+
+    void noteFailure(Throwable failure) {
+        if (health.recordFailure(failure)) {
+            LOG.warn("group " + options.group() + " cannot receive messages of " + options.topic() + ": " + failure);
+        }
+    }
+
+    private void receive(int count) {
+        if (!hasJoined) {
+            join();
+        }
+        long renewAtNanos = Reporter.nextRenewalNanos(properties);
+        var tasks = broker.receive(count);
+        health.recordSuccess();
+        for (var task : tasks) {
+            task.renewAtNanos = renewAtNanos;
+            locate(task);
+        }
+        buffer.add(Run.divide(tasks, options.ordered()));
+    }
+
+    /** Finds the row and the database of a message, or its defect. The application's expressions run here. */
+    private void locate(Task task) {
+        try {
+            requireSubscribed(task.message.tag());
+            if (handler.inbox() != null) {
+                task.row = handler.inbox().rowOf(options.group(), task.message);
+                task.database = handler.inbox().databaseOf(task.message);
+            }
+            task.maxBatchSize = options.batchSize();
+        } catch (RuntimeException defect) {
+            task.defect = defect;
+        } catch (Throwable thrown) {
+            task.defect = new CheckbackException("the message's key or shard has thrown " + thrown, thrown);
+        }
+    }
+
+    /** A retry may come from a member of the group that had other tags. */
+    private void requireSubscribed(String tag) {
+        if (!tags.isEmpty() && !tags.contains(tag)) {
+            throw new CheckbackException("the message has the tag " + tag + ", but this consumer subscribes to " + options.tags()
+                    + ": run a consumer of the group with that tag");
+        }
+    }
+}
