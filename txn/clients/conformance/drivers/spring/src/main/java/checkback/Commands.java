@@ -56,6 +56,9 @@ final class Commands {
             case "misuse" -> {
                 return "rejected " + String.join(",", new Misuse(cases).run());
             }
+            case "is-ready" -> {
+                return Boolean.toString(consumer.isReady());
+            }
             case "consume" -> consume(run);
             case "close-consumer" -> consumer.close();
             case "migrate" -> migrate(run.arguments().get(0));
