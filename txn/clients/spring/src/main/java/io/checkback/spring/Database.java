@@ -3,7 +3,9 @@ package io.checkback.spring;
 import java.sql.Connection;
 import javax.sql.DataSource;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -94,6 +96,19 @@ final class Database {
     /** pgjdbc sends the statements of one PreparedStatement in one request. A wrapper may reject them, as Druid's firewall does. */
     boolean acceptsSeveralStatements() {
         return HAS_HIKARI && HikariPools.isPlainPgjdbc(dataSource);
+    }
+
+    /**
+     * True if Spring would end the current transaction with nothing but a COMMIT, so that the inbox may send it with its last
+     * statement. JPA, a subclass, a listener or a synchronization beside the inbox's own might still write, or veto the commit.
+     */
+    boolean hasOnlyCommitLeft() {
+        Class<?> type = transactions.getClass();
+        return (type == JdbcTransactionManager.class || type == DataSourceTransactionManager.class)
+                && ((DataSourceTransactionManager) transactions).getTransactionExecutionListeners().isEmpty()
+                && TransactionSynchronizationManager.getSynchronizations().size() == 1
+                && TransactionSynchronizationManager.getResource(dataSource) instanceof ConnectionHolder holder
+                && !holder.isRollbackOnly();
     }
 
     Dialect dialect() {

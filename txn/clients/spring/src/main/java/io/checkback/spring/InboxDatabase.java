@@ -240,13 +240,15 @@ final class InboxDatabase {
         if (!call.hasHandlerEndedInTime) {
             throw new CheckbackException("the handler has exceeded its timeout of " + timeout.toSeconds() + " s");
         }
+        // If the release fails, this COMMIT commits nothing. If it succeeds, pgjdbc sends nothing for Spring's commit.
+        boolean commits = guardsEarly && database.hasOnlyCommitLeft();
         try {
-            int released = send(call, jdbc, statement(InboxStatement.RELEASE, rows, null), rows, timeout);
+            int released = send(call, jdbc, statement(InboxStatement.RELEASE, rows, commits ? "COMMIT" : null), rows, timeout);
             if (dialect == Dialect.MYSQL && released != rows.size()) {
                 throw new CheckbackException(ENDED_EARLY);
             }
         } catch (DataAccessException cause) {
-            throw new CheckbackException(ENDED_EARLY, cause);
+            throw commits && !SqlErrors.isGuardMissing(cause) ? cause : new CheckbackException(ENDED_EARLY, cause);
         }
         return true;
     }

@@ -19,6 +19,11 @@ final class SqlErrors {
         return hasState(failure, "25006") || hasMySqlCode(failure, Set.of(1290, 1792, 1836));
     }
 
+    /** PostgreSQL cannot close the guard's cursor, because its transaction has ended or failed. */
+    static boolean isGuardMissing(Throwable failure) {
+        return hasState(failure, "34000") || hasState(failure, "25P02");
+    }
+
     private static boolean hasState(Throwable failure, String prefix) {
         return has(failure, error -> error.getSQLState() != null && error.getSQLState().startsWith(prefix));
     }
