@@ -4,14 +4,18 @@ import asyncio
 import math
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from dataclasses import dataclass
 from inspect import isawaitable
-from typing import Any, NamedTuple
+from operator import itemgetter
+from typing import Any, ClassVar, NamedTuple
 
 from . import _sql
-from ._connection import current_transaction, transaction_block
+from ._binding import bind
+from ._connection import current_transaction
+from ._coroutines import T
+from ._deadline import Deadline
 from ._errors import CheckbackError, DatabaseUnavailableError, HandlerTimeoutError, SetupError, TooOldError
 from ._sql import Parameters
 from ._statements import Statement, inbox_statements
@@ -25,7 +29,10 @@ _RECENT_MS = 3_600_000
 _CONFLICT_PAUSES_S = [min(0.005 * 2**retry, 0.5) for retry in range(20)]
 # A connected standby has about five seconds to catch up.
 _STANDBY_PAUSES_S = [min(0.001 * 2**poll, 0.2) for poll in range(32)]
+_MAX_SELECTED_KEYS = 256
+NOT_COMMITTED = "the transaction did not commit: it was marked for a rollback, or a handler committed only a part of it"
 _ENDED_EARLY = "the transaction has ended early (a handler must not commit, roll back or swallow an SQL error)"
+_NO_CONTEXT_MANAGER = "`begin` must return a context manager: for `with` in Inbox, for `async with` in AsyncInbox"
 _NOT_DURABLE = (
     "a power cut or a failover could lose commits: see docs/reference/guarantees.md. To accept PostgreSQL's fsync=off, "
     "as on Neon or in tests, run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2"
@@ -40,17 +47,22 @@ class DuplicateInBatchError(CheckbackError):
     """No portable statement says which rows an insert has skipped, so the batch must be split."""
 
 
-@dataclass(eq=False)
+class _SwallowedError(Exception):
+    """The transaction's context manager has suppressed an error, as psycopg's does with `Rollback`."""
+
+
 class Call:
     """One call of a `Database`. A consumer abandons it once it has expired, and then it does not commit."""
 
-    expires_at: float = field(default_factory=lambda: time.monotonic() + _STEP_TIMEOUT_S)
-    is_inserting: bool = False
-    has_run_handler: bool = False
-    # The connection is lost or the commit is in doubt, so a failure need not be the handler's own.
-    may_be_outage: bool = False
-    is_abandoned: bool = False
-    has_ended: bool = False
+    def __init__(self) -> None:
+        self.began_at = time.monotonic()
+        self.expires_at = self.began_at + _STEP_TIMEOUT_S
+        self.is_inserting = False
+        self.has_run_handler = False
+        # The connection is lost or the commit is in doubt, so a failure need not be the handler's own.
+        self.may_be_outage = False
+        self.is_abandoned = False
+        self.has_ended = False
 
 
 class Commit(NamedTuple):
@@ -66,18 +78,21 @@ class _Status(NamedTuple):
     replicated: int = 0
 
 
-@dataclass
+@dataclass(slots=True)
 class _Transaction:
     connection: Any
     sql: _sql.Transaction
     dialect: _sql.Dialect
     schema: str
 
-    async def write(self, name: Statement, *rows: Parameters) -> int:
-        return await self.sql.write(*self._bind(name, rows))
+    def write(self, name: Statement, *rows: Parameters) -> Awaitable[int]:
+        return self.sql.write(*bind(self.dialect, self.schema, name, rows))
 
-    async def select(self, name: Statement, *rows: Parameters) -> Sequence[Sequence[Any]]:
-        return await self.sql.select(*self._bind(name, rows))
+    def select(self, name: Statement, *rows: Parameters) -> Awaitable[Sequence[Sequence[Any]]]:
+        return self.sql.select(*bind(self.dialect, self.schema, name, rows))
+
+    def execute(self, name: Statement) -> Awaitable[None]:
+        return self.sql.execute(inbox_statements(self.dialect)[name])
 
     async def status(self) -> _Status:
         """Fails unless the server is a primary whose synchronous standbys are connected."""
@@ -89,19 +104,11 @@ class _Transaction:
             raise DatabaseUnavailableError(_NO_STANDBY if is_primary else "the server is read-only")
         return _Status(epoch, written, replicated)
 
-    def _bind(self, name: Statement, rows: Sequence[Parameters]) -> tuple[str, Parameters]:
-        statement = inbox_statements(self.dialect)[name]
-        # Django's `deliver` runs no check, and uses the tables of its session.
-        prefix = f"{self.schema}." if self.schema else ""
-        if "{" not in statement:
-            return statement.replace("$schema.", prefix), rows[0] if rows and "$" in statement else {}
-        parameters = {f"{key}_{index}": value for index, row in enumerate(rows) for key, value in row.items()}
-        # A parameter outside the braces has the value of the first row.
-        return _sql.repeat(statement, len(rows)).replace("$schema.", prefix), {**rows[0], **parameters}
-
 
 @dataclass(eq=False)
 class Database:
+    needs_confirmation: ClassVar[bool] = True
+
     begin: Callable[[], Any]
     isolation: _sql.Isolation | None
     timeout_s: float
@@ -116,15 +123,10 @@ class Database:
     async def check(self, call: Call) -> None:
         """Fails unless a commit would be durable, on a primary, and confirmed by its standbys."""
         if not self._schema:
-            schema = await self._find_schema(call)
+            schema = await self._transact(call, _find_schema)
             # Another worker may have been faster, and its handler may have changed this session.
             self._schema = self._schema or schema
-        async with self._transaction(call) as transaction:
-            # This matches no row, but needs the table and a writable server.
-            await transaction.write("retain", {"row_key": b"", "born_ms": 0})
-            if not await transaction.select("durable"):
-                raise SetupError(_NOT_DURABLE)
-            self._epoch = (await transaction.status()).epoch
+        self._epoch = (await self._transact(call, _check)).epoch
         self._checked_at = time.monotonic()
 
     async def commit(self, call: Call, rows: Sequence[Parameters], handler: Callable[[Any], object]) -> Commit:
@@ -146,56 +148,49 @@ class Database:
         call.has_run_handler = False
         call.may_be_outage = False
         call.expires_at = time.monotonic() + _STEP_TIMEOUT_S
-        async with self._transaction(call) as transaction:
-            timeout = {"timeout_ms": math.ceil(self.timeout_s * 1000)}
-            await self._begin(transaction, timeout)
-            call.is_inserting = True
-            inserted = await transaction.write("insert", {**rows[0], **timeout}, *rows[1:])
-            call.is_inserting = False
-            if inserted < 0:
-                raise SetupError("the connection reports no row counts: the inbox cannot run in a pipeline")
-            if inserted == len(rows):
-                await _require_remembered(transaction, rows)
-                await self._run_handler(call, transaction, rows, handler)
-            elif len(rows) == 1:
-                await transaction.write("retain", *rows)
-            else:
-                raise DuplicateInBatchError("the batch has a duplicate")
-        return inserted > 0
+        return await self._transact(call, lambda transaction: self._insert_and_handle(call, transaction, rows, handler))
 
     async def confirm(self, call: Call, rows: Sequence[Parameters], epochs: set[int | None]) -> set[bytes]:
         """Returns the keys of those rows that no failover can lose. A commit may report success after a rollback."""
-        async with self._transaction(call) as transaction:
-            if transaction.dialect == "postgres":
-                await transaction.write("prefer_index")
-            keys = {bytes(key) for (key,) in await transaction.select("select", *rows)}
-            status = await transaction.status()
-            target = status.written
-            for pause_s in _STANDBY_PAUSES_S:
-                if epochs != {status.epoch}:
-                    raise DatabaseUnavailableError("the primary or its standbys have changed since the commit")
-                if status.replicated >= target:
-                    return keys
-                await self._sleep(pause_s)
-                status = await transaction.status()
-            raise DatabaseUnavailableError(_NO_STANDBY)
 
-    async def _find_schema(self, call: Call) -> str:
-        """Returns the quoted schema that all statements name, whatever a handler sets on its session."""
-        async with self._transaction(call) as transaction:
-            if transaction.dialect == "sqlite":
-                return "main"
-            if transaction.dialect == "postgres":
-                if only := await transaction.select("only_schema"):
-                    return str(only[0][0])
-                await transaction.write("default_role")
-                await transaction.write("default_path")
-            if not (found := await transaction.select("schema")):
-                raise SetupError(
-                    f"checkback_inbox is missing: {_sql.MIGRATION_ADVICE}. If several schemas have it, "
-                    "set the search_path in the connection's options or on its role"
-                )
-            return str(found[0][0])
+        async def select_and_wait(transaction: _Transaction) -> set[bytes]:
+            keys = await _select_keys(transaction, rows)
+            await self._wait_for_standbys(transaction, epochs)
+            return keys
+
+        return await self._transact(call, select_and_wait)
+
+    async def _wait_for_standbys(self, transaction: _Transaction, epochs: set[int | None]) -> None:
+        status = await transaction.status()
+        target = status.written
+        for pause_s in _STANDBY_PAUSES_S:
+            if epochs != {status.epoch}:
+                raise DatabaseUnavailableError("the primary or its standbys have changed since the commit")
+            if status.replicated >= target:
+                return
+            await self._sleep(pause_s)
+            status = await transaction.status()
+        raise DatabaseUnavailableError(_NO_STANDBY)
+
+    async def _insert_and_handle(
+        self, call: Call, transaction: _Transaction, rows: Sequence[Parameters], handler: Callable[[Any], object]
+    ) -> bool:
+        timeout = {"timeout_ms": math.ceil(self.timeout_s * 1000)}
+        if self.isolation or transaction.dialect == "mysql":
+            await self._begin(transaction, timeout)
+        call.is_inserting = True
+        inserted = await transaction.write("insert", {**rows[0], **timeout}, *rows[1:])
+        call.is_inserting = False
+        if inserted < 0:
+            raise SetupError("the connection reports no row counts: the inbox cannot run in a pipeline")
+        if inserted == len(rows):
+            await _require_remembered(transaction, rows)
+            await self._run_handler(call, transaction, rows, handler)
+        elif len(rows) == 1:
+            await transaction.write("retain", *rows)
+        else:
+            raise DuplicateInBatchError("the batch has a duplicate")
+        return inserted > 0
 
     async def _begin(self, transaction: _Transaction, timeout: Parameters) -> None:
         # SET TRANSACTION must be the first statement on PostgreSQL, and directly precede the first write on MySQL.
@@ -209,7 +204,7 @@ class Database:
         self, call: Call, transaction: _Transaction, rows: Sequence[Parameters], handler: Callable[[Any], object]
     ) -> None:
         if transaction.dialect == "postgres":
-            await transaction.write("guard")
+            await transaction.execute("guard")
         if call.is_abandoned:
             raise DatabaseUnavailableError("the database has responded too late")
         allow_commit = await transaction.sql.forbid_commit()
@@ -219,10 +214,12 @@ class Database:
             allow_commit()
         call.may_be_outage = True
         try:
+            if transaction.dialect == "postgres":
+                return await transaction.execute("release")
             released = await transaction.write("release", *rows)
         except Exception as error:
             raise CheckbackError(f"{_ENDED_EARLY}: {error}") from error
-        if transaction.dialect != "postgres" and released != len(rows):
+        if released != len(rows):
             raise CheckbackError(_ENDED_EARLY)
 
     async def _call_in_time(self, call: Call, handler: Callable[[Any], object], connection: Any) -> None:
@@ -230,61 +227,113 @@ class Database:
         call.expires_at = deadline + _STEP_TIMEOUT_S
         call.has_run_handler = True
         try:
-            result = handler(connection)
+            result: Any = handler(connection)
             # If only one of inbox and handler is asynchronous, the inbox row could commit without the handler's writes.
-            if isawaitable(result) != self.is_async:
+            if (result is not None and isawaitable(result)) != self.is_async:
                 raise TypeError("use an `async def` handler with the Async classes, and a plain function otherwise")
-            if isawaitable(result):
-                await asyncio.wait_for(result, self.timeout_s)
+            if self.is_async:
+                with Deadline(deadline - time.monotonic()):
+                    await result
         finally:
             if time.monotonic() >= deadline:
                 raise HandlerTimeoutError(f"the handler has exceeded its timeout of {self.timeout_s} s (timeout_s)")
 
-    @asynccontextmanager
-    async def _transaction(self, call: Call) -> AsyncIterator[_Transaction]:
-        failure = None
+    async def _transact(self, call: Call, body: Callable[[_Transaction], Awaitable[T]]) -> T:
+        failure: Exception | None = None
+
+        async def run_body(connection: Any, sql: _sql.Transaction) -> T:
+            nonlocal failure
+            try:
+                return await body(_Transaction(connection, sql, await sql.join(), self._schema))
+            except Exception as error:
+                failure = error
+                await _inspect_failure(call, sql, error)
+                raise
+
         try:
-            async with AsyncExitStack() as stack:
-                connection = await self._enter(stack, self.begin())
-                sql = current_transaction(connection, self.is_async)
-                await self._enter(stack, transaction_block(connection))
-                try:
-                    yield _Transaction(connection, sql, await sql.join(), self._schema)
-                except Exception as error:
-                    failure = error
-                    is_read_only = _sql.has_code(error, _sql.READ_ONLY)
-                    # After a switchover, only a new connection reaches the new primary.
-                    if (is_read_only or isinstance(error, DatabaseUnavailableError)) and not call.has_run_handler:
-                        await sql.discard_connections()
-                    if call.has_run_handler and not isinstance(error, HandlerTimeoutError):
-                        call.may_be_outage = is_read_only or not await _is_connected(sql)
-                    raise
+            return await self._in_block(run_body)
+        except _SwallowedError:
+            raise CheckbackError(NOT_COMMITTED) from failure
         except Exception as error:
             if error is not failure and not isinstance(failure, HandlerTimeoutError):
                 # The commit or the rollback has failed.
                 call.may_be_outage = not _sql.has_code(error, _sql.REJECTED_DATA)
             # If the rollback fails too, its error would hide the cause.
             failure = failure or error
-        else:
-            return
         if not isinstance(failure, DuplicateInBatchError | TooOldError):
             self.forget_check()
         if call.has_run_handler or isinstance(failure, CheckbackError):
             raise failure
         raise _explain(failure) from failure
 
-    async def _enter(self, stack: AsyncExitStack, block: Any) -> Any:
+    async def _in_block(self, body: Callable[[Any, _sql.Transaction], Awaitable[T]]) -> T:
+        block = self.begin()
         if self.is_async and isinstance(block, AbstractAsyncContextManager):
-            return await stack.enter_async_context(block)
-        if not self.is_async and isinstance(block, AbstractContextManager):
-            return stack.enter_context(block)
-        raise TypeError("`begin` must return a context manager: for `with` in Inbox, for `async with` in AsyncInbox")
+            async with block as connection:
+                sql = current_transaction(connection, is_async=True)
+                async with sql.block():
+                    return await body(connection, sql)
+        elif not self.is_async and isinstance(block, AbstractContextManager):
+            with block as connection:
+                sql = current_transaction(connection, is_async=False)
+                with sql.block():
+                    return await body(connection, sql)
+        else:
+            raise TypeError(_NO_CONTEXT_MANAGER)
+        raise _SwallowedError
 
     async def _sleep(self, duration_s: float) -> None:
         if self.is_async:
             await asyncio.sleep(duration_s)
         else:
             time.sleep(duration_s)
+
+
+async def _find_schema(transaction: _Transaction) -> str:
+    """Returns the quoted schema that all statements name, whatever a handler sets on its session."""
+    if transaction.dialect == "sqlite":
+        return "main"
+    if transaction.dialect == "postgres":
+        if only := await transaction.select("only_schema"):
+            return str(only[0][0])
+        await transaction.write("default_role")
+        await transaction.write("default_path")
+    if not (found := await transaction.select("schema")):
+        raise SetupError(
+            f"checkback_inbox is missing: {_sql.MIGRATION_ADVICE}. If several schemas have it, "
+            "set the search_path in the connection's options or on its role"
+        )
+    return str(found[0][0])
+
+
+async def _check(transaction: _Transaction) -> _Status:
+    # This matches no row, but needs the table and a writable server.
+    await transaction.write("retain", {"row_key": b"", "born_ms": 0})
+    if not await transaction.select("durable"):
+        raise SetupError(_NOT_DURABLE)
+    return await transaction.status()
+
+
+async def _select_keys(transaction: _Transaction, rows: Sequence[Parameters]) -> set[bytes]:
+    if transaction.dialect == "postgres":
+        await transaction.write("prefer_index")
+    keys: set[bytes] = set()
+    for start in range(0, len(rows), _MAX_SELECTED_KEYS):
+        part = rows[start : start + _MAX_SELECTED_KEYS]
+        # The number of keys is a power of two, so that a driver prepares only a few statements.
+        padding = [part[0]] * ((1 << (len(part) - 1).bit_length()) - len(part))
+        keys.update(bytes(key) for (key,) in await transaction.select("select", *part, *padding))
+    return keys
+
+
+async def _inspect_failure(call: Call, sql: _sql.Transaction, error: Exception) -> None:
+    """Call it before the rollback."""
+    is_read_only = _sql.has_code(error, _sql.READ_ONLY)
+    # After a switchover, only a new connection reaches the new primary.
+    if (is_read_only or isinstance(error, DatabaseUnavailableError)) and not call.has_run_handler:
+        await sql.discard_connections()
+    if call.has_run_handler and not isinstance(error, HandlerTimeoutError):
+        call.may_be_outage = is_read_only or not await _is_connected(sql)
 
 
 async def _is_connected(sql: _sql.Transaction) -> bool:
@@ -312,10 +361,11 @@ def _explain(error: Exception) -> CheckbackError:
 
 async def _require_remembered(transaction: _Transaction, rows: Sequence[Parameters]) -> None:
     """Call it after the insert. Cleanup raises the horizon before it deletes, so the check then misses no deletion."""
-    by_age: list[Any] = list(rows)
-    for oldest in sorted(by_age, key=lambda row: row["born_ms"] or 0):
-        is_old = oldest["now_ms"] - oldest["born_ms"] > _RECENT_MS
-        if not is_old or not (found := await transaction.select("horizon", oldest)):
+    aged: Sequence[Any] = rows
+    old = [row for row in aged if row["now_ms"] - row["born_ms"] > _RECENT_MS]
+    old.sort(key=itemgetter("born_ms"))
+    for oldest in old:
+        if not (found := await transaction.select("horizon", oldest)):
             return
         # 0 stands for an exemption, which says nothing about the next row.
         if horizon := found[0][0]:

@@ -3,6 +3,7 @@
 import re
 import time
 from collections.abc import Callable
+from functools import lru_cache
 from hashlib import sha256
 
 from ._errors import CheckbackError
@@ -14,6 +15,8 @@ BusinessKey = Callable[[Message], str]
 # The width of message_id on MySQL.
 _MAX_IDENTITY_BYTES = 1024
 _MAX_BIGINT = 2**63 - 1
+_HEXADECIMAL_ID = re.compile(r"[0-9A-Fa-f]{32,}")
+_DELAY = re.compile(r"\+?0*([0-9]{1,19})")
 
 
 def inbox_row(group: str, message: Message, business_key: BusinessKey | None) -> Parameters:
@@ -36,26 +39,35 @@ def inbox_row(group: str, message: Message, business_key: BusinessKey | None) ->
     }
 
 
+@lru_cache
 def _subscription_id(group: str, topic: str) -> int:
     hashes = sha256(group.encode()).digest()[:4] + sha256(topic.encode()).digest()[:4]
     return int.from_bytes(hashes, "big") & _MAX_BIGINT
 
 
 def _row_key(group: str, message: Message, key: bytes, *, is_identity: bool) -> bytes:
-    parts = (group.encode(), message.topic.encode(), (message.tag or "").encode(), key)
-    digest = sha256(b"".join(len(part).to_bytes(4, "big") + part for part in parts)).digest()
-    if is_identity and re.fullmatch(r"[0-9A-Fa-f]{32,}", message.id):
+    digest = sha256(_encoded_names(group, message.topic, message.tag) + _with_length(key)).digest()
+    if is_identity and _HEXADECIMAL_ID.fullmatch(message.id):
         # The id's time and counter keep the rows roughly in time order. The ids of gRPC clients have 34 digits.
         digits = message.id[18:26] + message.id[30:] if len(message.id) == 34 else message.id[-12:]
         return bytes.fromhex(digits) + digest[:9]
     return b"\xff" + key[:32] + digest[:16]
 
 
+@lru_cache
+def _encoded_names(group: str, topic: str, tag: str | None) -> bytes:
+    return b"".join(_with_length(name.encode()) for name in (group, topic, tag or ""))
+
+
+def _with_length(part: bytes) -> bytes:
+    return len(part).to_bytes(4, "big") + part
+
+
 def _born_ms_with_delay(message: Message) -> int:
     """Returns 0 if the message has no born time."""
     if message.born_ms <= 0:
         return 0
-    delay = re.fullmatch(r"\+?0*([0-9]{1,19})", message.properties.get(DELAY_PROPERTY, ""))
+    delay = _DELAY.fullmatch(message.properties.get(DELAY_PROPERTY, ""))
     if not delay or int(delay[1]) > _MAX_BIGINT:
         return message.born_ms
     return min(message.born_ms + int(delay[1]), _MAX_BIGINT)

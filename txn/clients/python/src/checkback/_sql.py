@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from functools import lru_cache
 from importlib.resources import files
 from typing import Any, Literal, Protocol
@@ -11,6 +12,9 @@ from ._errors import SetupError, causes
 Dialect = Literal["postgres", "mysql", "sqlite"]
 Isolation = Literal["read committed", "repeatable read", "serializable"]
 Parameters = Mapping[str, bytes | str | int | None]
+
+# A schema has two statements for each size of a batch, and about twenty others.
+MAX_CACHED_STATEMENTS = 1024
 
 # The quoted name of a schema may contain a dollar sign.
 _QUOTED_NAME_OR_PARAMETER = re.compile(r'"[^"]*"|`[^`]*`|\$(\w+)')
@@ -24,6 +28,10 @@ class Transaction(Protocol):
 
     is_async: bool
 
+    def block(self) -> Any:
+        """Returns the context manager that begins and ends an inbox's transaction, unless its `begin` does that."""
+        return nullcontext()
+
     async def join(self) -> Dialect:
         """Fails if a statement would commit by itself, or if the database is not supported."""
 
@@ -31,6 +39,10 @@ class Transaction(Protocol):
         """Returns the number of rows that the statement changed."""
 
     async def select(self, statement: str, parameters: Parameters) -> Sequence[Sequence[Any]]: ...
+
+    async def execute(self, statement: str) -> None:
+        """Runs a statement without parameters and result on an inbox's connection."""
+        await self.write(statement, {})
 
     async def flush(self) -> None:
         """Sends the updates that an ORM has deferred."""
@@ -126,17 +138,7 @@ def migration(dialect: Dialect, version: int) -> list[str]:
     return [statement.strip() for statement in re.split(r"(?m);$", script) if statement.strip()]
 
 
-@lru_cache
-def repeat(statement: str, count: int) -> str:
-    """Repeats the part in braces. Its parameters get the number of their row, as in `$row_key_0`."""
-
-    def copies(part: re.Match[str]) -> str:
-        return ", ".join(replace_parameters(part[1], rf"$\1_{index}") for index in range(count))
-
-    return re.sub(r"(?s)\{(.*?)\}", copies, statement)
-
-
-@lru_cache
+@lru_cache(MAX_CACHED_STATEMENTS)
 def to_pyformat(statement: str) -> str:
     return replace_parameters(statement.replace("%", "%%"), r"%(\1)s")
 

@@ -11,7 +11,7 @@ from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import Session
 
 from ._errors import CheckbackError, NoTransactionError, SetupError
-from ._sql import Dialect, Parameters, Transaction, dialect_of, replace_parameters
+from ._sql import MAX_CACHED_STATEMENTS, Dialect, Parameters, Transaction, dialect_of, replace_parameters
 
 T = TypeVar("T")
 
@@ -67,7 +67,7 @@ class SqlAlchemyTransaction(Transaction):
         return cast(T, await self._owner.run_sync(operation)) if self.is_async else operation(self._owner)
 
 
-@lru_cache
+@lru_cache(MAX_CACHED_STATEMENTS)
 def _clause(statement: str) -> TextClause:
     return text(replace_parameters(statement.replace(":", r"\:"), r":\1")).execution_options(preserve_rowcount=True)
 

@@ -3,6 +3,7 @@
 import os
 import threading
 from collections.abc import Collection, Mapping
+from functools import lru_cache
 
 from ._errors import CheckbackError, SetupError
 
@@ -52,6 +53,7 @@ def unregister_filters(owner: object) -> None:
         _open_filters.pop(owner, None)
 
 
-def _parse(expression: str) -> set[str]:
+@lru_cache
+def _parse(expression: str) -> frozenset[str]:
     """Reads the expression as the broker does. No tags means all messages."""
-    return set() if expression.strip() == "*" else {part.strip() for part in expression.split("||")} - {""}
+    return frozenset() if expression.strip() == "*" else frozenset(map(str.strip, expression.split("||"))) - {""}
