@@ -1,7 +1,6 @@
 """Tests that need no server. The relay's tests run the package with PostgreSQL, MySQL and a broker."""
 
 import asyncio
-import concurrent.futures
 import socket
 import ssl
 import subprocess
@@ -9,7 +8,7 @@ import sys
 import tempfile
 import unittest
 import uuid
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -35,10 +34,8 @@ from checkback import (
     Publisher,
     SetupError,
 )
-from checkback._database import Call
 from checkback._inbox_row import inbox_row
 from checkback._sql import migration
-from checkback._worker import Worker
 from checkback.testing import OutboxMessage, published
 
 TRACE_PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -240,18 +237,6 @@ class BrokerTest(unittest.TestCase):
             with self.assertLogs("checkback") as logs, Consumer(inbox, {"ORDER_PAID": print}, broker=broker) as started:
                 self.assertFalse(started.is_ready)
             self.assertRegex(logs.output[0], f":1: ConnectionRefused.*; {address}: Timeout[^;]*$")
-
-
-class WorkerTest(unittest.IsolatedAsyncioTestCase):
-    async def test_no_exception_of_a_handler_ends_the_consumer(self):
-        for error in (SystemExit(), asyncio.CancelledError(), concurrent.futures.CancelledError()):
-
-            async def fail(_, error=error):
-                raise error
-
-            for loop in (None, asyncio.get_running_loop()):
-                with closing(Worker(loop, set())) as worker, self.assertRaisesRegex(Exception, ""):
-                    await worker.run(Call(), fail)
 
 
 class ProcessTest(unittest.TestCase):

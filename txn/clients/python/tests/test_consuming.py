@@ -1,108 +1,152 @@
-"""Order, outcomes and tags of a consumer, without a broker."""
+"""Order, outcomes and tags of a consumer, and its calls that hang."""
 
 import asyncio
-import tempfile
+import concurrent.futures
+import threading
 import time
 import unittest
 import zlib
-from contextlib import closing
-from functools import partial
+from unittest.mock import patch
 
-from sqlalchemy import create_engine
+from fake_broker import ConsumerTestCase, eventually
 
-from checkback import BatchHandler, Inbox, Message, PermanentError, RetryAfter, SetupError
-from checkback._at_least_once import NoInbox
-from checkback._delivery import Delivery, repeated_and_successors, sort_by_shard
-from checkback._dispatcher import Dispatcher
+from checkback import (
+    AsyncAtLeastOnceConsumer,
+    AtLeastOnceConsumer,
+    BatchHandler,
+    Consumer,
+    Inbox,
+    Message,
+    PermanentError,
+    RetryAfter,
+    SetupError,
+)
 from checkback._outcomes import report_of
-from checkback._sql import migration
 from checkback._tags import expressions_by_topic, register_filters, unregister_filters
-from checkback._worker import Worker
 
 
-def deliveries_of(names, **fields):
-    """The letter of a name such as `a1` is its order key. `-` stands for none."""
-    return [Delivery(Message(name, "PAID", b"{}", **fields), name[0].strip("-") or None) for name in names.split()]
-
-
-def names_of(deliveries):
-    return " ".join(delivery.message.id for delivery in deliveries)
-
-
-class DispatcherTest(unittest.IsolatedAsyncioTestCase):
+class DispatcherTest(ConsumerTestCase):
     def setUp(self):
-        directory = tempfile.TemporaryDirectory()
-        self.addCleanup(directory.cleanup)
-        engine = create_engine(f"sqlite:///{directory.name}/points.db")
-        self.addCleanup(engine.dispose)
-        with engine.begin() as connection:
-            for statement in migration("sqlite", 1) + migration("sqlite", 2):
-                connection.exec_driver_sql(statement)
-        self.inbox = Inbox(engine.begin, "points")
+        super().setUp()
+        self.inbox = Inbox(self.create_engine().begin, "points")
         self.calls = []
 
-    async def deliver(self, inbox, deliveries, function, size=1, tags="*"):
+    def deliver(self, names, function=lambda *_: None, size=1, inbox=None, **options):
+        """Returns what the broker hears of each message. They all come in one receive."""
+
         def record(connection, messages):
             self.calls.append(" ".join(message.id for message in messages))
             function(connection, [message.id for message in messages])
 
-        new_worker = partial(Worker, None, set())
-        dispatcher = Dispatcher(inbox, BatchHandler(record, size), tags, new_worker)
-        with closing(new_worker()) as worker:
-            await dispatcher.deliver(deliveries, worker, asyncio.Event())
-        return [delivery.outcome for delivery in deliveries]
+        self.broker.send(names)
+        with Consumer(inbox or self.inbox, {"PAID": BatchHandler(record, size)}, **self.options, **options):
+            return self.broker.reports_of(names)
 
     def fail_at_a2(self, _, names):
         if "a2" in names:
             raise ValueError("the partner is down")
 
-    async def assert_only_its_key_waits(self, inbox):
-        outcomes = await self.deliver(inbox, deliveries_of("a1 a2 b1 a3 -1"), self.fail_at_a2)
-        self.assertEqual(outcomes, ["handled", "failed", "handled", "postponed", "handled"])
-        self.assertEqual(self.calls, ["a1", "a2", "b1", "-1"])
+    def test_failed_handler_runs_once_and_stops_only_its_key(self):
+        self.assertEqual(self.deliver("a1 a2 b1 a3 -1", self.fail_at_a2), "acked failed acked returned acked")
+        self.assertEqual(sorted(self.calls), ["-1", "a1", "a2", "b1"])
 
-    async def test_failed_handler_runs_once_and_stops_only_its_key(self):
-        await self.assert_only_its_key_waits(self.inbox)
+    def test_handler_without_a_transaction_stops_only_its_key(self):
+        self.broker.send("a1 a2 b1 a3")
+        with AtLeastOnceConsumer("texts", {"PAID": lambda it: self.fail_at_a2(None, [it.id])}, **self.options):
+            self.assertEqual(self.broker.reports_of("a1 a2 b1 a3"), "acked failed acked returned")
 
-    async def test_handler_without_a_transaction_has_the_same_order(self):
-        await self.assert_only_its_key_waits(NoInbox("points", 60, is_async=False))
+    def test_batch_is_split_until_a_message_fails_alone(self):
+        self.assertEqual(self.deliver("a1 a2 a3 b1", self.fail_at_a2, size=4), "acked failed returned acked")
+        self.assertEqual([call for call in self.calls if "a" in call], ["a1 a2 a3 b1", "a1 a2", "a1", "a2"])
 
-    async def test_batch_is_split_until_a_message_fails_alone(self):
-        outcomes = await self.deliver(self.inbox, deliveries_of("a1 a2 a3 b1"), self.fail_at_a2, size=4)
-        self.assertEqual(outcomes, ["handled", "failed", "postponed", "handled"])
-        self.assertEqual(self.calls, ["a1 a2 a3 b1", "a1 a2", "a1", "a2", "b1"])
+    def test_batch_has_the_messages_of_one_shard(self):
+        begins = {"0": self.create_engine().begin, "1": self.create_engine().begin}
+        self.deliver("a0 b1 c0 d1", size=4, inbox=Inbox(begins, "points", shard=lambda message: message.id[1]))
+        self.assertEqual(self.calls, ["a0 c0", "b1 d1"])
 
-    async def test_lost_connection_gets_a_second_call(self):
+    def test_message_without_a_shard_fails_alone(self):
+        inbox = Inbox({"0": self.create_engine().begin}, "points", shard=lambda message: message.id[1])
+        self.assertEqual(self.deliver("a1 b0 c1", size=4, inbox=inbox), "failed acked failed")
+
+    def test_lost_connection_gets_a_second_call(self):
         def lose_connection_once(connection, _):
             if len(self.calls) == 1:
                 connection.invalidate()
                 raise ConnectionError
 
-        with self.assertLogs("checkback"):
-            self.assertEqual(await self.deliver(self.inbox, deliveries_of("a1"), lose_connection_once), ["handled"])
+        self.assertEqual(self.deliver("a1", lose_connection_once), "acked")
 
-    async def test_timeout_gets_no_second_call(self):
-        inbox = NoInbox("points", 0.01, is_async=False)
-        self.assertEqual(await self.deliver(inbox, deliveries_of("a1"), lambda *_: time.sleep(0.02)), ["failed"])
-        self.assertEqual(self.calls, ["a1"])
+    def test_timeout_gets_no_second_call(self):
+        inbox = Inbox(self.create_engine().begin, "points", timeout_s=0.01)
+        self.assertEqual((self.deliver("a1", lambda *_: time.sleep(0.02), inbox=inbox), self.calls), ("failed", ["a1"]))
 
-    async def test_message_with_another_tag_fails_without_its_handler(self):
-        deliveries = deliveries_of("a1", tag="placed") + deliveries_of("a2 b1", tag="paid")
-        outcomes = await self.deliver(self.inbox, deliveries, lambda *_: None, tags="paid || refunded")
-        self.assertEqual((outcomes, self.calls), (["failed", "postponed", "handled"], ["b1"]))
+    def test_message_with_another_tag_fails_without_its_handler(self):
+        self.assertEqual((self.deliver("a1", tags="refunded"), self.calls), ("failed", []))
+
+    def test_outage_returns_a_message_without_using_an_attempt(self):
+        inbox = Inbox(self.create_engine(migrations=()).begin, "points")
+        self.assertEqual(self.deliver("a1", inbox=inbox), "returned")
 
 
-class OrderTest(unittest.TestCase):
-    def test_sorting_by_shard_swaps_no_messages_of_a_key(self):
-        # The digit is the shard.
-        for received, expected in [("-1 -0 a1 b0", "-0 b0 -1 a1"), ("a1 a0 b0 a1", "b0 a1 a0 a1")]:
-            with self.subTest(received):
-                result = sort_by_shard(deliveries_of(received), lambda delivery: int(delivery.message.id[1]))
-                self.assertEqual(names_of(result), expected)
+class WorkerTest(ConsumerTestCase):
+    ERRORS = {"-1": SystemExit, "-2": asyncio.CancelledError, "-3": concurrent.futures.CancelledError}
 
-    def test_no_message_overtakes_a_repeated_one_of_its_key(self):
-        deliveries = deliveries_of("a1") + deliveries_of("a2 -1", delivery_attempt=2) + deliveries_of("a3 b1 -2")
-        self.assertEqual(names_of(repeated_and_successors(deliveries)), "a2 -1 a3")
+    def raise_planned_error(self, message):
+        if message.id in self.ERRORS:
+            raise self.ERRORS[message.id]
+
+    def reports_in_a_thread(self, names, handler, **options):
+        self.broker.send(names)
+        with AtLeastOnceConsumer("texts", {"PAID": handler}, **self.options, **options):
+            return self.broker.reports_of(names)
+
+    def reports_on_a_loop(self, names, handler, **options):
+        async def consume():
+            async with AsyncAtLeastOnceConsumer("texts", {"PAID": handler}, **self.options, **options):
+                return await asyncio.to_thread(self.broker.reports_of, names)
+
+        self.broker.send(names)
+        return asyncio.run(consume())
+
+    def test_no_exception_of_a_handler_ends_its_thread(self):
+        self.assertEqual(self.reports_in_a_thread("-1 -2 -3 -4", self.raise_planned_error), "failed " * 3 + "acked")
+
+    def test_no_exception_of_an_async_handler_ends_its_worker(self):
+        async def handler(message):
+            self.raise_planned_error(message)
+
+        self.assertEqual(self.reports_on_a_loop("-1 -2 -3 -4", handler), "failed " * 3 + "acked")
+
+    @patch("checkback._database._STEP_TIMEOUT_S", 0.1)
+    def test_thread_that_hangs_is_replaced(self):
+        ended = threading.Event()
+        self.addCleanup(ended.set)
+        self.broker.send("-1")
+        handlers = {"PAID": lambda message: message.id == "-1" and ended.wait()}
+        with AtLeastOnceConsumer("texts", handlers, timeout_s=0.2, **self.options):
+            self.assertEqual(self.broker.reports_of("-1"), "failed")
+            self.broker.send("-2")
+            self.assertEqual(self.broker.reports_of("-2"), "acked")
+
+    @patch("checkback._database._STEP_TIMEOUT_S", 0.1)
+    def test_task_that_ignores_its_timeout_is_abandoned(self):
+        async def handler(_):
+            # This outlasts the first cancellation, which is the one of the timeout.
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.Event().wait()
+
+        self.assertEqual(self.reports_on_a_loop("-1", handler, timeout_s=0.1), "failed")
+
+    def test_close_returns_the_message_of_a_handler_that_outlasts_it(self):
+        began, ended = threading.Event(), threading.Event()
+        self.addCleanup(ended.set)
+        self.broker.send("-1")
+        consumer = AtLeastOnceConsumer("texts", {"PAID": lambda _: began.set() or ended.wait()}, **self.options)
+        eventually(began.is_set)
+        consumer.close(timeout_s=0)
+        self.assertEqual(self.broker.reports_of("-1"), "returned")
 
 
 class OutcomeTest(unittest.TestCase):

@@ -9,12 +9,11 @@ from ._inbox import BaseInbox, InboxEntry
 from ._message import Message
 from ._sql import Parameters
 
-# No row is stored, so all messages can share one key.
-_ROW_KEY = b""
-
 
 class _NoDatabase(Database):
     """A handler that has returned counts as committed and confirmed."""
+
+    needs_confirmation = False
 
     async def check(self, call: Call) -> None:
         return None
@@ -26,9 +25,6 @@ class _NoDatabase(Database):
         await self._call_in_time(call, handler, connection=None)
         return True
 
-    async def confirm(self, call: Call, rows: Sequence[Parameters], epochs: set[int | None]) -> set[bytes]:
-        return {_ROW_KEY}
-
 
 class NoInbox(BaseInbox[Any]):
     """Remembers no message, so it skips no duplicate."""
@@ -39,7 +35,7 @@ class NoInbox(BaseInbox[Any]):
         self._databases = {None: _NoDatabase(nullcontext, None, timeout_s, is_async)}
 
     def _entry(self, message: Message) -> InboxEntry:
-        return InboxEntry(message, self._databases[None], {"row_key": _ROW_KEY})
+        return InboxEntry(message, self._databases[None], row={})
 
 
 def without_connection(handlers: Mapping[str, Callable[[Message], object]]) -> dict[str, Any]:

@@ -50,7 +50,10 @@ class Consumer:
 
     @property
     def is_ready(self) -> bool:
-        """False until the broker has accepted the consumer, while it waits for the database, and after `close`."""
+        """False until the broker has accepted the consumer, while it waits for the database, and after `close`.
+
+        It is also false while the broker rejects the receives of a topic, but not while the broker is unreachable.
+        """
         return self._subscription.is_ready()
 
     def close(self, timeout_s: float | None = None) -> None:

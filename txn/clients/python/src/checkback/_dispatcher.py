@@ -1,27 +1,21 @@
-"""Divides received messages into transactions, and decides what follows a failure."""
+"""What a worker does with a job: it handles a batch or confirms commits, and decides what follows a failure."""
 
-import asyncio
 import logging
+import threading
 import time
 from collections import deque
-from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass, field
-from itertools import groupby
-from typing import Any
+from typing import Any, Protocol
 
-from ._database import Call, Commit, Database, DuplicateInBatchError
-from ._delivery import Delivery, Scope, sort_by_shard
-from ._errors import CheckbackError, SetupError, TooOldError
-from ._inbox import NOT_COMMITTED, BaseInbox, BatchHandler, InboxEntry, commit
+from ._buffer import Buffer
+from ._database import NOT_COMMITTED, Call, Commit, Database, DuplicateInBatchError
+from ._errors import CheckbackError, TooOldError
+from ._inbox import commit
+from ._outages import Outages
+from ._run import Batch, Confirmation, Job, Outcome, Task
 from ._tags import require_selected
-from ._worker import Worker
 
 _log = logging.getLogger("checkback")
 
-# The consumer still reports that it is ready during a database outage that is shorter than this.
-_READINESS_DELAY_S = 3
-_MAX_CHECK_PAUSE_S = 5
 # Without a growing delay, the backlog of a shard that is down would keep all workers busy.
 _MAX_RETURN_DELAY_S = 60
 _MAX_SUSPECTS = 1024
@@ -29,196 +23,181 @@ _MAX_SUSPECTS = 1024
 _MAX_HUNG_CALLS_OF_A_MESSAGE = 2
 
 
-@dataclass
-class _Round:
-    """The state of one call of `Dispatcher.deliver`. The unconfirmed commits are all in one database."""
+class Reports(Protocol):
+    """The part of the reporter that workers use."""
 
-    worker: Worker
-    entries: dict[Delivery, InboxEntry] = field(default_factory=dict)
-    batches: deque[list[Delivery]] = field(default_factory=deque)
-    unconfirmed: dict[Delivery, Commit] = field(default_factory=dict)
-    stopped_scopes: set[Scope] = field(default_factory=set)
+    def add(self, tasks: list[Task]) -> None: ...
 
-    def database(self, delivery: Delivery) -> Database | None:
-        return self.entries[delivery].database if delivery in self.entries else None
+    def request_flush(self) -> None: ...
 
-    def start(self, delivery: Delivery) -> bool:
-        if delivery.is_withdrawn:
-            self.stop_scope(delivery)
-        elif delivery.scope not in self.stopped_scopes:
-            delivery.has_started = True
-            return True
-        return False
 
-    def stop_scope(self, delivery: Delivery) -> None:
-        if delivery.scope is not None:
-            self.stopped_scopes.add(delivery.scope)
+class _HungCallsError(CheckbackError):
+    """Too many abandoned calls of this message's handler still run."""
 
-    def fail(self, delivery: Delivery, error: BaseException | None) -> None:
-        delivery.outcome = "failed"
-        delivery.error = error
-        self.stop_scope(delivery)
 
-    def can_share_confirmation(self, batch: list[Delivery]) -> bool:
-        # If a failover has lost a message's commit, the next one of its scope must not commit first.
-        scopes = {delivery.scope for delivery in batch if delivery.scope is not None}
-        database = self.database(batch[0])
-        return all(self.database(it) is database and it.scope not in scopes for it in self.unconfirmed)
+class _KnownOutageError(CheckbackError):
+    """The batch has not been tried, so it says nothing new about the database."""
+
+
+# A message is at fault, although its handler has not run.
+_MESSAGE_ERRORS = (DuplicateInBatchError, TooOldError, _HungCallsError)
 
 
 class Dispatcher:
-    """Passes the messages of one topic to its handler. All methods run on the transport's event loop."""
+    """All workers share it. `run` may hang and be abandoned, so only `end` decides about messages."""
 
-    def __init__(
-        self, inbox: BaseInbox[Any], handler: BatchHandler[Any, object], tags: str, new_worker: Callable[[], Worker]
-    ) -> None:
-        self.handler = handler
-        self._inbox = inbox
-        self._tags = tags
-        self._new_worker = new_worker
-        self._outages: dict[Database, tuple[float, asyncio.Task[None]]] = {}
+    def __init__(self, buffer: Buffer, reporter: Reports, outages: Outages) -> None:
+        self._buffer = buffer
+        self._reporter = reporter
+        self._outages = outages
+        self._lock = threading.Lock()
         # The ids of the messages whose failure may have been an outage, and that are being tried again.
         self._suspects: deque[str] = deque(maxlen=_MAX_SUSPECTS)
         self._hung_calls: dict[Call, str] = {}
-        # The start and the end of each database's last outage.
-        self._last_outages: dict[Database, tuple[float, float]] = {}
 
-    def has_database(self) -> bool:
-        return len(self._outages) < len(self._inbox._databases)
+    async def run(self, call: Call, job: Job) -> Commit | set[bytes] | None:
+        """Returns a batch's commit, the confirmed keys, or None for a batch that must be divided first."""
+        if isinstance(job, Confirmation):
+            rows = [task.entry.row for batch, _ in job.commits for task in batch.tasks if task.entry]
+            return await job.database.confirm(call, rows, {committed.epoch for _, committed in job.commits})
+        first, *others = job.tasks
+        for task in job.tasks:
+            _locate(task)
+        if others and not all(task.entry and task.can_share_transaction(first) for task in others):
+            return None
+        entries = [task.entry for task in job.tasks if task.entry]
+        if entries and self._outages.includes(entries[0].database):
+            raise _KnownOutageError("the consumer waits for the database")
+        with job.topic.telemetry.processing([task.message for task in job.tasks]):
+            if first.defect:
+                raise first.defect
+            if self._hung_calls:
+                self._require_few_hung_calls(job)
+            return await commit(call, entries, job.topic.handler)
 
-    def is_ready(self) -> bool:
-        return any(self._outage_s(database) < _READINESS_DELAY_S for database in self._inbox._databases.values())
-
-    async def deliver(self, deliveries: list[Delivery], worker: Worker, stopping: asyncio.Event) -> None:
-        """Sets the outcome of each delivery."""
-        state = _Round(worker)
-        await self._partition(state, deliveries)
-        while state.batches:
-            batch = [delivery for delivery in state.batches.popleft() if state.start(delivery)]
-            if batch and not stopping.is_set():
-                await self._commit(state, batch)
-            if state.unconfirmed and not (state.batches and state.can_share_confirmation(state.batches[0])):
-                await self._confirm(state)
-
-    async def _partition(self, state: _Round, deliveries: list[Delivery]) -> None:
-        async def find_entries(_: Call) -> dict[Delivery, InboxEntry]:
-            entries = {}
-            for delivery in deliveries:
-                try:
-                    require_selected(self._tags, delivery.message.tag)
-                    entries[delivery] = self._inbox._entry(delivery.message)
-                except Exception as error:
-                    delivery.error = error
-            return entries
-
-        # The user's functions for the key and the shard may block.
-        state.entries = await state.worker.run(Call(), find_entries)
-        deliveries = sort_by_shard(deliveries, lambda delivery: id(state.database(delivery)))
-        for database, group in groupby(deliveries, state.database):
-            run = list(group)
-            size = self.handler.size if database else 1
-            state.batches.extend(run[start : start + size] for start in range(0, len(run), size))
-
-    async def _commit(self, state: _Round, batch: list[Delivery]) -> None:
-        database = state.database(batch[0])
-        if database is None:
-            return state.fail(batch[0], batch[0].error)
-        if database in self._outages:
-            return self._postpone(state, database, batch)
-        self._hung_calls = {call: id for call, id in self._hung_calls.items() if not call.has_ended}
-        hung_ids = list(self._hung_calls.values())
-        if any(hung_ids.count(delivery.message.id) >= _MAX_HUNG_CALLS_OF_A_MESSAGE for delivery in batch):
-            hung = CheckbackError("earlier calls of the handler have not returned")
-            return self._retry_or_fail(state, batch, hung, may_be_outage=False)
-        call = Call()
-        entries = [state.entries[delivery] for delivery in batch]
-        try:
-            committed = await state.worker.run(call, lambda call: commit(call, entries, self.handler))
-        except Exception as error:
-            if call.is_abandoned:
-                database.forget_check()
-                if call.is_inserting:
-                    # Probably a slow handler of a duplicate locks the row. The next check shows an outage.
-                    return self._postpone(state, database, batch)
-                if call.has_run_handler and len(batch) > 1:
-                    return state.batches.extendleft([delivery] for delivery in reversed(batch))
-                if call.has_run_handler:
-                    self._hung_calls[call] = batch[0].message.id
-            if call.has_run_handler or isinstance(error, DuplicateInBatchError | TooOldError):
-                return self._retry_or_fail(state, batch, error, may_be_outage=call.may_be_outage)
-            self._begin_outage(database, error)
-            return self._postpone(state, database, batch)
-        state.unconfirmed.update(dict.fromkeys(batch, committed))
-
-    async def _confirm(self, state: _Round) -> None:
-        commits = state.unconfirmed
-        state.unconfirmed = {}
-        entries = [state.entries[delivery] for delivery in commits]
-        database = entries[0].database
-        rows = [entry.row for entry in entries]
-        epochs = {committed.epoch for committed in commits.values()}
-        try:
-            keys = await state.worker.run(Call(), lambda call: database.confirm(call, rows, epochs))
-        except Exception as error:
-            self._begin_outage(database, error)
-            return self._postpone(state, database, list(commits))
-        missing = []
-        for delivery, committed in commits.items():
-            if state.entries[delivery].row["row_key"] in keys:
-                delivery.outcome = "handled" if committed.is_new else "duplicate"
-            else:
-                missing.append(delivery)
-        if missing:
-            self._retry_or_fail(state, missing, CheckbackError(NOT_COMMITTED), may_be_outage=True)
-
-    def _retry_or_fail(self, state: _Round, batch: list[Delivery], error: Exception, *, may_be_outage: bool) -> None:
-        delivery = batch[0]
-        if len(batch) > 1:
-            size = min(-(-len(batch) // 2), self.handler.size)
-            state.batches.extendleft(batch[start : start + size] for start in reversed(range(0, len(batch), size)))
-        elif delivery.message.id in self._suspects:
-            self._suspects.remove(delivery.message.id)
-            state.fail(delivery, error)
-        elif not may_be_outage:
-            state.fail(delivery, error)
+    def end(self, call: Call, job: Job, result: Any) -> None:
+        """`result` is what `run` has returned, or its error."""
+        handled = 0
+        duration_s = time.monotonic() - call.began_at
+        if isinstance(job, Confirmation):
+            self._end_confirmation(job, result)
+        elif result is None:
+            self._buffer.resume(job.runs)
         else:
-            # Only another try tells an outage from a message that breaks its connection or its commit.
-            _log.warning("message %s failed and is tried again at once: %r", delivery.message.id, error)
-            self._suspects.append(delivery.message.id)
-            state.batches.appendleft(batch)
+            handled = len(job.tasks)
+            if not isinstance(result, _KnownOutageError):
+                job.topic.telemetry.record_duration(duration_s, has_failed=isinstance(result, Exception))
+            self._end_batch(call, job, result)
+        if self._buffer.release(job, handled, duration_s):
+            self._reporter.request_flush()
 
-    def _postpone(self, state: _Round, database: Database, batch: list[Delivery]) -> None:
-        for delivery in batch:
-            delivery.return_delay_s = self._backoff_s(database, _MAX_RETURN_DELAY_S)
-            state.stop_scope(delivery)
+    def _end_batch(self, call: Call, batch: Batch, result: Commit | Exception) -> None:
+        database = batch.tasks[0].database
+        if isinstance(result, Exception):
+            self._end_failed_batch(call, batch, result)
+        elif database and database.needs_confirmation:
+            self._buffer.add_commit(database, batch, result)
+        else:
+            self._finish([batch], "handled")
 
-    def _begin_outage(self, database: Database, error: Exception) -> None:
-        if database not in self._outages:
-            now = time.monotonic()
-            began_at, ended_at = self._last_outages.get(database, (now, now))
-            # If the check passes although each commit fails, that is still one outage.
-            began_at = began_at if now - ended_at < _MAX_CHECK_PAUSE_S else now
-            self._outages[database] = (began_at, asyncio.create_task(self._wait_for(database, error)))
+    def _end_failed_batch(self, call: Call, batch: Batch, error: Exception) -> None:
+        database = batch.tasks[0].database
+        if database and call.is_abandoned:
+            database.forget_check()
+        if call.is_abandoned and (call.has_run_handler or not batch.tasks[-1].entry):
+            self._end_hung_batch(call, batch, error)
+        elif not database or call.has_run_handler or isinstance(error, _MESSAGE_ERRORS):
+            self._retry_or_fail(batch, error, may_be_outage=call.may_be_outage)
+        else:
+            # If the insert hangs, probably a slow handler of a duplicate locks the row. The next check shows an outage.
+            is_row_locked = call.is_abandoned and call.is_inserting
+            if not is_row_locked and not isinstance(error, _KnownOutageError):
+                self._outages.begin(database, error)
+            self._postpone(database, batch, error)
 
-    async def _wait_for(self, database: Database, cause: Exception) -> None:
-        logged = None
-        with closing(self._new_worker()) as worker:
-            while True:
-                if str(cause) != logged:
-                    logged = str(cause)
-                    level = logging.ERROR if isinstance(cause, SetupError) else logging.WARNING
-                    _log.log(level, "group %s waits for the database: %r", self._inbox.group, cause)
-                await asyncio.sleep(self._backoff_s(database, _MAX_CHECK_PAUSE_S))
-                try:
-                    await worker.run(Call(), database.check)
-                    break
-                except Exception as error:
-                    cause = error
-        self._last_outages[database] = (self._outages.pop(database)[0], time.monotonic())
+    def _end_hung_batch(self, call: Call, batch: Batch, error: Exception) -> None:
+        if len(batch.tasks) > 1:
+            # Each half with the message that hangs would wait for the whole timeout again.
+            return self._resume(batch, size=1)
+        with self._lock:
+            self._hung_calls[call] = batch.tasks[0].message.id
+        self._retry_or_fail(batch, error, may_be_outage=call.may_be_outage)
 
-    def _outage_s(self, database: Database) -> float:
-        outage = self._outages.get(database)
-        return time.monotonic() - outage[0] if outage else 0
+    def _require_few_hung_calls(self, batch: Batch) -> None:
+        with self._lock:
+            self._hung_calls = {call: id for call, id in self._hung_calls.items() if not call.has_ended}
+            hung_ids = list(self._hung_calls.values())
+        if any(hung_ids.count(task.message.id) >= _MAX_HUNG_CALLS_OF_A_MESSAGE for task in batch.tasks):
+            raise _HungCallsError("earlier calls of the handler have not returned")
 
-    def _backoff_s(self, database: Database, limit_s: float) -> float:
-        return min(max(self._outage_s(database) / 2, 1), limit_s)
+    def _end_confirmation(self, confirmation: Confirmation, keys: set[bytes] | Exception) -> None:
+        if isinstance(keys, Exception):
+            self._outages.begin(confirmation.database, keys)
+            for batch, _ in confirmation.commits:
+                self._postpone(confirmation.database, batch, keys)
+            return
+        finished: dict[Outcome, list[Batch]] = {"handled": [], "duplicate": []}
+        for batch, committed in confirmation.commits:
+            if all(task.entry and task.entry.row["row_key"] in keys for task in batch.tasks):
+                finished["handled" if committed.is_new else "duplicate"].append(batch)
+            else:
+                self._retry_or_fail(batch, CheckbackError(NOT_COMMITTED), may_be_outage=True)
+        for outcome, batches in finished.items():
+            if batches:
+                self._finish(batches, outcome)
+
+    def _finish(self, batches: list[Batch], outcome: Outcome) -> None:
+        """Lets the runs continue. They wait until now, because a failover may lose an unconfirmed commit."""
+        tasks = [task for batch in batches for task in batch.tasks]
+        for task in tasks:
+            task.outcome = outcome
+        self._reporter.add(tasks)
+        busy_runs = [run for batch in batches for run in batch.runs if run.is_busy]
+        for run in busy_runs:
+            del run.tasks[: run.taken]
+        if not all(run.tasks for run in busy_runs):
+            self._reporter.request_flush()
+        if unfinished := [run for run in busy_runs if run.tasks]:
+            self._buffer.resume(unfinished)
+
+    def _retry_or_fail(self, batch: Batch, error: Exception, *, may_be_outage: bool) -> None:
+        if len(batch.tasks) > 1:
+            return self._resume(batch, size=(len(batch.tasks) + 1) // 2)
+        id = batch.tasks[0].message.id
+        with self._lock:
+            is_second_try = id in self._suspects
+            if is_second_try:
+                self._suspects.remove(id)
+            elif may_be_outage:
+                self._suspects.append(id)
+        if is_second_try or not may_be_outage:
+            return self._stop(batch, "failed", error)
+        # Only another try tells an outage from a message that breaks its connection or its commit.
+        _log.warning("message %s failed and is tried again at once: %r", id, error)
+        self._resume(batch, size=1)
+
+    def _resume(self, batch: Batch, size: int) -> None:
+        for task in batch.tasks:
+            task.max_batch_size = min(task.max_batch_size, size)
+        self._buffer.resume(batch.runs)
+
+    def _postpone(self, database: Database, batch: Batch, error: Exception) -> None:
+        for task in batch.tasks:
+            task.return_delay_s = self._outages.pause_s(database, _MAX_RETURN_DELAY_S)
+        self._stop(batch, "postponed", error)
+
+    def _stop(self, batch: Batch, outcome: Outcome, error: Exception) -> None:
+        """Ends a batch without its effect. The later messages of its runs go back, too."""
+        for task in batch.tasks:
+            task.outcome, task.error = outcome, error
+        self._reporter.add([task for run in batch.runs for task in run.tasks])
+
+
+def _locate(task: Task) -> None:
+    """A worker does this, because the user's functions for the key and the shard may block."""
+    if not (task.entry or task.defect):
+        try:
+            require_selected(task.topic.tags, task.message.tag)
+            task.entry = task.topic.inbox._entry(task.message)
+        except Exception as error:
+            task.defect, task.max_batch_size = error, 1

@@ -1,14 +1,21 @@
 """The errors of this package. Errors of the database driver pass through unchanged, or are the cause."""
 
 import math
+import traceback
 from collections.abc import Iterator
 
 # A chain of causes can be a cycle.
 _MAX_CAUSES = 10
+# The broker keeps this much of a handler's error.
+_MAX_ERROR_BYTES = 1024
 
 
 class CheckbackError(Exception):
     """The base class of this package's errors."""
+
+
+class BrokerRejectionError(CheckbackError):
+    """The broker will reject the same request again, until somebody changes a user, a topic or a group."""
 
 
 class BrokerUnreachableError(CheckbackError):
@@ -59,3 +66,10 @@ def causes(error: BaseException | None) -> Iterator[BaseException]:
             return
         yield error
         error = error.__cause__
+
+
+def describe(error: BaseException) -> bytes:
+    """Returns the error's type and message. The broker replaces a character that the limit has cut."""
+    # Unlike `str`, this does not raise if the error's `__str__` does.
+    text = "".join(traceback.format_exception_only(type(error), error))
+    return text.strip().encode(errors="replace")[:_MAX_ERROR_BYTES]

@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar, get_args
+from typing import Any, Generic, NamedTuple, TypeVar, get_args
 
-from . import _sql, _trace
+from . import _sql, _telemetry
 from ._coroutines import run_sync
-from ._database import Call, Commit, Database
+from ._database import NOT_COMMITTED, Call, Commit, Database
 from ._errors import CheckbackError
 from ._inbox_row import BusinessKey, inbox_row
 from ._message import Message, without_delay
@@ -18,9 +18,7 @@ BlockT = TypeVar("BlockT")
 Begin = Callable[[], BlockT] | Mapping[Any, Callable[[], BlockT]]
 
 DEFAULT_TIMEOUT_S = 60
-# The most messages that the broker returns for one request.
 MAX_BATCH_SIZE = 32
-NOT_COMMITTED = "the transaction did not commit: it was marked for a rollback, or a handler committed only a part of it"
 
 
 @dataclass(frozen=True)
@@ -46,21 +44,19 @@ def as_batch_handler(
     return BatchHandler(lambda connection, messages: handler(connection, messages[0]), size=1)
 
 
-@dataclass(frozen=True)
-class InboxEntry:
+class InboxEntry(NamedTuple):
     message: Message
     database: Database
     row: _sql.Parameters
 
 
 async def commit(call: Call, entries: Sequence[InboxEntry], handler: BatchHandler[Any, object]) -> Commit:
-    """The entries must have the same topic and database. The handler runs in the trace of the first one."""
+    """The entries must have the same topic and database."""
 
     def run(connection: Any) -> object:
         return handler.function(connection, [without_delay(entry.message) for entry in entries])
 
-    with _trace.use_context(entries[0].message.properties):
-        return await entries[0].database.commit(call, [entry.row for entry in entries], run)
+    return await entries[0].database.commit(call, [entry.row for entry in entries], run)
 
 
 class BaseInbox(Generic[BlockT]):
@@ -102,7 +98,8 @@ class BaseInbox(Generic[BlockT]):
 
     async def _handle(self, message: Message, handler: Callable[[Any, Message], object]) -> bool:
         entry = self._entry(message)
-        committed = await commit(Call(), [entry], as_batch_handler(handler))
+        with _telemetry.use_context(message.properties):
+            committed = await commit(Call(), [entry], as_batch_handler(handler))
         if not await entry.database.confirm(Call(), [entry.row], {committed.epoch}):
             raise CheckbackError(NOT_COMMITTED)
         return committed.is_new

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any, ClassVar, Protocol, TypeVar, cast
 from uuid import UUID
 
-from . import _trace
+from . import _telemetry
 from ._sql import Parameters
 
 T = TypeVar("T")
@@ -66,6 +66,8 @@ class Message:
 
 def fingerprint(keys: str, body: bytes) -> int:
     """The checksum that the SQL contract defines. Spaces separate the keys."""
+    if not keys:
+        return zlib.crc32(body)
     checksums = sorted({zlib.crc32(key.encode()) for key in keys.split(" ") if key})
     return zlib.crc32(b"".join(checksum.to_bytes(4, "big") for checksum in checksums), zlib.crc32(body))
 
@@ -91,7 +93,7 @@ def outbox_row(
 ) -> Parameters:
     """Raises ValueError or TypeError for a mistake that the table's constraints cannot see."""
     keys = tuple(keys) if isinstance(keys, Iterable) and not isinstance(keys, str) else (keys,)
-    properties = _trace.with_current_context(properties or {})
+    properties = _telemetry.with_current_context(properties or {})
     _require_text("a key", *keys)
     _require_text("a property", *properties, *properties.values())
     if tag is not None:

@@ -1,16 +1,13 @@
 """Decides what a consumer tells the broker about a handler's error. The broker schedules the next delivery."""
 
-import traceback
 from typing import Literal, NamedTuple
 
-from ._errors import PermanentError, RetryAfter, causes
+from ._errors import PermanentError, RetryAfter, causes, describe
 
 DEFAULT_INVISIBLE_S = 30
 # The longest invisible duration that the broker accepts.
 MAX_INVISIBLE_S = 12 * 3600
 _ORDERED_RETRY_S = 1
-# The broker keeps this much of a handler's error.
-_MAX_ERROR_BYTES = 1024
 
 
 class Report(NamedTuple):
@@ -26,7 +23,7 @@ class Report(NamedTuple):
         if self.outcome:
             headers["x-checkback-outcome"] = self.outcome
         if self.error is not None:
-            headers["x-checkback-error-bin"] = _describe(self.error)
+            headers["x-checkback-error-bin"] = describe(self.error)
         return headers
 
 
@@ -43,8 +40,6 @@ def report_of(error: BaseException | None, *, ordered: bool, invisible_s: float 
     return Report("failed" if invisible_s is None else None, duration_s, suspend=False, error=error)
 
 
-def _describe(error: BaseException) -> bytes:
-    """Returns the error's type and message. The broker replaces a character that the limit has cut."""
-    # Unlike `str`, this does not raise if the error's `__str__` does.
-    text = "".join(traceback.format_exception_only(type(error), error))
-    return text.strip().encode(errors="replace")[:_MAX_ERROR_BYTES]
+def duration(seconds: float) -> dict[str, int]:
+    """Returns the fields of protobuf's Duration."""
+    return {"seconds": int(seconds), "nanos": int(seconds % 1 * 10**9)}

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 
-from . import _sql
+from . import _sql, _telemetry
 from ._connection import current_transaction
 from ._coroutines import run_sync
 from ._errors import SetupError
@@ -40,8 +40,9 @@ class Publisher:
         Raises NoTransactionError, SetupError, ValueError or TypeError. If a constraint of the table rejects the
         message, the database library raises its own error, as for any INSERT.
         """
-        row = outbox_row(self.group, topic, body, tag, keys, properties, delay, order_key)
-        run_sync(_insert(current_transaction(connection, is_async=False), row))
+        with _telemetry.publishing(topic):
+            row = outbox_row(self.group, topic, body, tag, keys, properties, delay, order_key)
+            run_sync(_insert(current_transaction(connection, is_async=False), row))
 
 
 class AsyncPublisher:
@@ -63,8 +64,9 @@ class AsyncPublisher:
         order_key: str | None = None,
     ) -> None:
         """Works like `Publisher.publish`, on an AsyncSession or on the AsyncConnection of SQLAlchemy or psycopg."""
-        row = outbox_row(self.group, topic, body, tag, keys, properties, delay, order_key)
-        await _insert(current_transaction(connection, is_async=True), row)
+        with _telemetry.publishing(topic):
+            row = outbox_row(self.group, topic, body, tag, keys, properties, delay, order_key)
+            await _insert(current_transaction(connection, is_async=True), row)
 
 
 async def _insert(transaction: _sql.Transaction, row: _sql.Parameters) -> None:

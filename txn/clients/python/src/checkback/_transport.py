@@ -22,10 +22,11 @@ from google.protobuf.message_factory import GetMessages
 from grpclib.client import Channel, UnaryStreamMethod
 from grpclib.const import Status
 from grpclib.encoding.proto import ProtoCodec
-from grpclib.exceptions import GRPCError
+from grpclib.exceptions import GRPCError, StreamTerminatedError
 
 from ._broker import Broker, parse_addresses
-from ._errors import BrokerUnreachableError, CheckbackError, SetupError
+from ._deadline import Deadline
+from ._errors import BrokerRejectionError, BrokerUnreachableError, CheckbackError, SetupError
 
 T = TypeVar("T")
 
@@ -33,11 +34,18 @@ _VERSION = "0.1.0"
 _PACKAGE = "apache.rocketmq.v2"
 _OK = 20000
 _MESSAGE_NOT_FOUND = 40401
+_TOO_MANY_REQUESTS = 42900
 _FIRST_SERVER_ERROR = 50000
+# This lets the largest response arrive on a slow link.
+_DOWNLOAD_TIMEOUT_S = 300
 # grpclib 0.4.9 fails its open calls at any GOAWAY frame, and nginx sends one after 1,000 requests or an hour.
 # So a connection is replaced before that.
 _MAX_CONNECTION_CALLS = 900
 _MAX_CONNECTION_AGE_S = 600
+_EARLY_RESPONSE = (
+    "the broker has responded before it read the request, which it does when authentication fails: "
+    "check MQ_ACCESS_KEY and MQ_SECRET_KEY"
+)
 _DESCRIPTORS = FileDescriptorSet.FromString((files("checkback") / "_rocketmq.binpb").read_bytes())
 # A private pool avoids a conflict with the official client, which registers the same types in the default pool.
 _MESSAGE_TYPES = GetMessages(_DESCRIPTORS.file, DescriptorPool())
@@ -56,16 +64,16 @@ class _Channel(Channel):
 class Transport:
     """One client of the broker, in one process. Its coroutines must run through `submit`."""
 
-    def __init__(self, broker: Broker, consumer_group: str) -> None:
+    def __init__(self, broker: Broker, group: str) -> None:
         _require_native_threads()
         self._broker = broker
         self._addresses = parse_addresses(broker.address)
-        self._consumer_group = consumer_group
+        self.group = group
         self._next_addresses = cycle(self._addresses)
         self._channel: _Channel | None = None
         self._pid = os.getpid()
         self._client_id = f"checkback@{self._pid}@{uuid.uuid4().hex}"
-        self._loop = asyncio.SelectorEventLoop()
+        self.loop = asyncio.SelectorEventLoop()
         self._stopping = asyncio.Event()
         # A forked child never unwinds this thread's stack, so it never frees `self`, not even at its exit.
         # Finalizers would otherwise write to the parent's sockets, and remove them from the parent's epoll set.
@@ -78,22 +86,29 @@ class Transport:
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         # An empty context keeps the caller's trace out of long-lived tasks.
-        return contextvars.Context().run(asyncio.run_coroutine_threadsafe, coroutine, self._loop)
+        return contextvars.Context().run(asyncio.run_coroutine_threadsafe, coroutine, self.loop)
 
     def close(self) -> None:
         """Cancels open calls, and disconnects."""
         if self.is_running():
             with suppress(RuntimeError):  # Another thread has just closed the loop.
-                self._loop.call_soon_threadsafe(self._stopping.set)
+                self.loop.call_soon_threadsafe(self._stopping.set)
             self._thread.join()
 
+    async def call_as_group(self, method: str, **arguments: Any) -> list[Any]:
+        return await self.call(method, group={"name": self.group}, **arguments)
+
     async def call(
-        self, method: str, *, min_timeout_s: float = 0, headers: Mapping[str, str | bytes] | None = None, **fields: Any
+        self, method: str, *, long_poll_s: float = 0, headers: Mapping[str, str | bytes] | None = None, **fields: Any
     ) -> list[Any]:
-        """Sends a request with these fields at most once. Returns the responses, or raises CheckbackError."""
+        """Sends a request with these fields at most once. Returns the responses, or raises CheckbackError.
+
+        With `long_poll_s`, the first response may take that much longer, and the others have the time of a download.
+        """
         request = _MESSAGE_TYPES[f"{_PACKAGE}.{method}Request"](**fields)
         response_type = _MESSAGE_TYPES[f"{_PACKAGE}.{method}Response"]
-        timeout_s = max(self._broker.request_timeout_s, min_timeout_s)
+        request_timeout_s = self._broker.request_timeout_s
+        timeout_s = _DOWNLOAD_TIMEOUT_S if long_poll_s else request_timeout_s
         failures = []
         error_type: type[CheckbackError] = BrokerUnreachableError
         for _ in self._addresses:
@@ -102,21 +117,30 @@ class Transport:
             stub = UnaryStreamMethod(channel, f"/{_PACKAGE}.MessagingService/{method}", type(request), response_type)
             metadata: dict[str, str | bytes] = {**self._headers(), **(headers or {})}
             may_have_left = False
+            responses: list[Any] = []
             channel.open_calls += 1
             channel.total_calls += 1
             try:
                 async with stub.open(timeout=timeout_s, metadata=metadata) as stream:
-                    await asyncio.wait_for(stream.send_request(), self._broker.request_timeout_s)
+                    with Deadline(request_timeout_s):
+                        await stream.send_request()
                     may_have_left = True
-                    await stream.send_message(request, end=True)
-                    responses = [response async for response in stream]
+                    with Deadline(long_poll_s + request_timeout_s) as first_response:
+                        await stream.send_message(request, end=True)
+                        async for response in stream:
+                            first_response.cancel()
+                            responses.append(response)
             except Exception as error:
                 failures.append(f"{channel.host}:{channel.port}: {error!r}")
-                if _is_rejection(error):
-                    error_type = CheckbackError
+                error_type = _error_type_of(error) or error_type
                 # A timeout counts too, because it is the only sign of a host that has vanished.
                 if self._channel is channel:
                     self._channel = None
+                if responses:
+                    # The broker may close its connection behind a rejection.
+                    _require_accepted(method, responses[0])
+                if _is_early_response(error):
+                    raise BrokerRejectionError(f"{method} failed ({failures[-1]}): {_EARLY_RESPONSE}") from error
                 if may_have_left:
                     break
             else:
@@ -158,9 +182,9 @@ class Transport:
         return headers
 
     def _run(self) -> None:
-        with closing(self._loop):
-            self._loop.run_until_complete(self._stopping.wait())
-            self._loop.run_until_complete(self._disconnect())
+        with closing(self.loop):
+            self.loop.run_until_complete(self._stopping.wait())
+            self.loop.run_until_complete(self._disconnect())
 
     async def _disconnect(self) -> None:
         # grpclib can replace a cancellation with a connection's error, so one round may not end a task.
@@ -170,7 +194,7 @@ class Transport:
             await asyncio.wait(tasks, timeout=0.1)
         if self._channel:
             with suppress(CheckbackError):
-                await self.call("NotifyClientTermination", group={"name": self._consumer_group})
+                await self.call_as_group("NotifyClientTermination")
         if self._channel:
             self._channel.close()
 
@@ -183,19 +207,35 @@ def _require_native_threads() -> None:
         raise SetupError("a consumer does not support gevent or eventlet: run it in a process without monkey patching")
 
 
-def _is_rejection(error: Exception) -> bool:
-    # A load balancer without a broker responds with UNAVAILABLE, or closes the connection.
+def _error_type_of(error: Exception) -> type[CheckbackError] | None:
+    """Returns None if the broker may be unreachable."""
     if isinstance(error, GRPCError):
-        return error.status != Status.UNAVAILABLE
-    return isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError)
+        if error.status in (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED, Status.INVALID_ARGUMENT):
+            return BrokerRejectionError
+        # A load balancer without a broker responds with UNAVAILABLE, or closes the connection.
+        return None if error.status == Status.UNAVAILABLE else CheckbackError
+    return CheckbackError if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError) else None
+
+
+def _is_early_response(error: Exception) -> bool:
+    """A server that has responded without reading the request resets the stream with NO_ERROR (RFC 9113, 8.1).
+
+    grpclib then drops the response, unless it is an error of HTTP or gRPC. It has the code only in its error's text.
+    """
+    return isinstance(error, StreamTerminatedError) and str(error) == "Stream reset by remote party, error_code: 0"
+
+
+def _require_accepted(method: str, response: Any) -> None:
+    accepted = (_OK, _MESSAGE_NOT_FOUND) if method == "ReceiveMessage" else (_OK,)
+    for part in [*getattr(response, "entries", ()), response]:
+        if (code := part.status.code) not in accepted:
+            is_rejection = code < _FIRST_SERVER_ERROR and code != _TOO_MANY_REQUESTS
+            raise (BrokerRejectionError if is_rejection else CheckbackError)(f"{part.status.message} (status {code})")
 
 
 def _require_success(method: str, responses: list[Any], headers: Mapping[str, object]) -> None:
     if not responses:
         raise CheckbackError("the broker sent no result")
-    accepted = (_OK, _MESSAGE_NOT_FOUND) if method == "ReceiveMessage" else (_OK,)
-    for part in [*getattr(responses[0], "entries", ()), responses[0]]:
-        if part.status.code not in accepted:
-            raise CheckbackError(f"{part.status.message} (status {part.status.code})")
+    _require_accepted(method, responses[0])
     if "x-checkback-broker" not in headers:
         raise CheckbackError("the server is not a Checkback broker: Apache RocketMQ's proxy is not supported")

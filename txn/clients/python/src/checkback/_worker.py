@@ -1,84 +1,87 @@
-"""Runs an inbox's calls in a thread or on the caller's event loop, and stops waiting for one that has expired."""
+"""Workers take their jobs from the buffer, and run them in a thread or on the caller's event loop."""
 
 import asyncio
 import threading
-import time
-from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
-from queue import SimpleQueue
-from typing import Any
+from dataclasses import dataclass
+from functools import partial
 
-from ._coroutines import T, run_sync
+from ._buffer import Buffer, Wait
+from ._coroutines import run_sync
 from ._database import Call
+from ._dispatcher import Dispatcher
 from ._errors import CheckbackError
-
-# Each abandoned call keeps a thread or a task, and perhaps a connection. Beyond this limit, workers wait for theirs.
-_MAX_ABANDONED_CALLS = 64
-
-_Calls = SimpleQueue[tuple[Coroutine[Any, Any, Any], Future[Any]] | None]
+from ._run import Job
+from ._signal import call_soon
+from ._watchdog import Watchdog, outcome_of, start_thread
 
 
-class Worker:
-    """Runs one call at a time. Without `loop` it has a thread, which keeps thread-local connections between calls."""
+@dataclass(eq=False)
+class ThreadWorker:
+    """Its thread keeps thread-local connections between jobs. A new one replaces it when its call is abandoned."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop | None, abandoned: set[Call]) -> None:
-        self._loop = loop
-        self._abandoned = abandoned
-        self._calls: _Calls | None = None
+    buffer: Buffer
+    dispatcher: Dispatcher
+    watchdog: Watchdog
 
-    async def run(self, call: Call, start: Callable[[Call], Coroutine[Any, Any, T]]) -> T:
-        result = asyncio.wrap_future(self._submit(_outcome_of(start, call)))
-        while not (await asyncio.wait([result], timeout=max(call.expires_at - time.monotonic(), 0.1)))[0]:
-            self._abandoned -= {earlier for earlier in self._abandoned if earlier.has_ended}
-            if time.monotonic() > call.expires_at and len(self._abandoned) < _MAX_ABANDONED_CALLS:
-                call.is_abandoned = True
-                self._abandoned.add(call)
-                # This cancels a task. A thread continues until its handler or its driver returns.
-                result.cancel()
-                self.close()
-                culprit = "the handler or its commit" if call.has_run_handler else "the database"
-                raise CheckbackError(f"{culprit} has exceeded its timeout")
-        if result.cancelled():
-            raise CheckbackError("the event loop has cancelled the call")
-        outcome = result.result()
-        if isinstance(outcome, Exception):
-            raise outcome
-        return outcome
+    def start(self) -> None:
+        start_thread(self._work)
 
-    def close(self) -> None:
-        """Lets the thread end after its call. The next call gets a new one."""
-        if self._calls:
-            self._calls.put(None)
-        self._calls = None
+    def _work(self) -> None:
+        woken = threading.Event()
+        while (job := self.buffer.take(woken.set)) is not None:
+            if isinstance(job, Wait):
+                woken.wait(job.timeout_s)
+                woken.clear()
+                continue
+            call = Call()
+            self.watchdog.watch(call, partial(self._abandon, call, job))
+            result = run_sync(outcome_of(call, self.dispatcher.run(call, job)))
+            if not self.watchdog.release(call):
+                return
+            self.dispatcher.end(call, job, result)
 
-    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        if self._loop:
-            return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
-        if not self._calls:
-            self._calls = SimpleQueue()
-            # An executor's thread would keep the process from exiting while its call hangs.
-            threading.Thread(target=_serve, args=[self._calls], name="checkback-handler", daemon=True).start()
-        future: Future[T] = Future()
-        future.set_running_or_notify_cancel()
-        self._calls.put((coroutine, future))
-        return future
+    def _abandon(self, call: Call, job: Job, error: Exception) -> None:
+        self.dispatcher.end(call, job, error)
+        self.start()
 
 
-def _serve(calls: _Calls) -> None:
-    for coroutine, future in iter(calls.get, None):
-        try:
-            future.set_result(run_sync(coroutine))
-        except AssertionError as error:
-            future.set_exception(error)
+@dataclass(eq=False)
+class LoopWorker:
+    """Each job is a task with a context of its own. No task waits for jobs, so no cancellation ends the worker."""
 
+    buffer: Buffer
+    dispatcher: Dispatcher
+    watchdog: Watchdog
+    loop: asyncio.AbstractEventLoop
+    _task: asyncio.Task[object] | None = None
+    _timer: asyncio.TimerHandle | None = None
 
-async def _outcome_of(start: Callable[[Call], Coroutine[Any, Any, T]], call: Call) -> T | Exception:
-    """Returns an error as a value. A future would pass SystemExit or a cancellation on, which ends the consumer."""
-    try:
-        return await start(call)
-    except Exception as error:
-        return error
-    except BaseException as error:
-        return CheckbackError(f"the handler has raised {error!r}")
-    finally:
-        call.has_ended = True
+    def start(self) -> None:
+        call_soon(self.loop, self._take)
+
+    def _take(self) -> None:
+        if self._task:
+            return
+        if self._timer:
+            self._timer.cancel()
+        job = self.buffer.take(self.start)
+        if isinstance(job, Wait):
+            self._timer = None if job.timeout_s is None else self.loop.call_later(job.timeout_s, self._take)
+        elif job is not None:
+            call = Call()
+            self._task = self.loop.create_task(outcome_of(call, self.dispatcher.run(call, job)))
+            self._task.add_done_callback(partial(self._end, call, job))
+            self.watchdog.watch(call, partial(self._abandon, call, job, self._task))
+
+    def _end(self, call: Call, job: Job, task: asyncio.Task[object]) -> None:
+        if self.watchdog.release(call):
+            result = CheckbackError("the event loop has cancelled the call") if task.cancelled() else task.result()
+            self.dispatcher.end(call, job, result)
+            self._task = None
+            self._take()
+
+    def _abandon(self, call: Call, job: Job, task: asyncio.Task[object], error: Exception) -> None:
+        call_soon(self.loop, task.cancel)
+        self.dispatcher.end(call, job, error)
+        self._task = None
+        self.start()

@@ -56,7 +56,12 @@ class _GroupInbox(Inbox[Any]):
 
     def __init__(self, group: str, handlers: dict[str, _Handler]) -> None:
         self.group = group
-        self._inboxes = {topic: handler.inbox(group, _begin, handler.isolation) for topic, handler in handlers.items()}
+        self._inboxes = {}
+        # Topics that share an inbox also share its confirmations.
+        shared: dict[object, BaseInbox[Any]] = {}
+        for topic, handler in handlers.items():
+            options = (handler.using, handler.isolation, handler.timeout_s, handler.at_least_once)
+            self._inboxes[topic] = shared.setdefault(options, handler.inbox(group, _begin, handler.isolation))
 
     def _of_topic(self, topic: str) -> BaseInbox[Any]:
         return self._inboxes[topic]
