@@ -89,6 +89,8 @@ class Case:
                 consumer = consumers[-1]
                 await resolve(consumer.close())
                 consumers.remove(consumer)
+            case "is-ready":
+                return "true" if consumers[-1].is_ready else "false"
             case "no-transaction":
                 async with enter(database.autocommit()) as connection:
                     await self.publish(connection, self.key)
