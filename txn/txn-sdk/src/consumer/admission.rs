@@ -3,6 +3,8 @@
 //! Usually all messages are new, and one insert proves it. No portable statement says which rows were skipped, so a batch
 //! with a known message is inserted again row by row.
 
+use std::time::Duration;
+
 use mq_client::ReceivedMessage;
 
 use super::{
@@ -40,7 +42,7 @@ impl<D: Database> Inbox<D> {
         let mut work = shard.begin().await?;
         let mut matches = vec![None; batch.len()];
         let rows: Vec<_> = entries.iter().map(|entry| entry.identity.row()).collect();
-        let InsertResult { inserted, all_are_new } = inbox::insert(&mut work.tx, &rows).await?;
+        let InsertResult { inserted, all_are_new } = inbox::insert(&mut work.tx, &rows, shard.server_timeout()).await?;
         if !all_are_new {
             if inserted > 0 {
                 // These rows would make their own messages look like duplicates.
@@ -48,7 +50,7 @@ impl<D: Database> Inbox<D> {
                 work = shard.begin().await?;
             }
             for entry in &entries {
-                matches[entry.index] = admit_one(&mut work.tx, entry).await?;
+                matches[entry.index] = admit_one(&mut work.tx, entry, shard.server_timeout()).await?;
             }
         }
         let new = new_messages(batch, &matches);
@@ -83,6 +85,7 @@ impl InboxShard {
         // The updates lock rows in the same order as the inserts.
         younger.sort_unstable();
         let mut work = self.begin().await?;
+        inbox::limit_transaction(&mut work.tx, self.server_timeout()).await?;
         for (key, born) in younger {
             if !inbox::raise_born(&mut work.tx, key, born).await? {
                 return Err(InboxError::NotWritten);
@@ -101,10 +104,14 @@ pub(super) fn new_messages<'m>(
 }
 
 /// Writes the row of one message, and returns what the inbox knew about it.
-async fn admit_one(tx: &mut SqlTransaction, entry: &BatchEntry<'_>) -> Result<Option<InboxMatch>, InboxError> {
+async fn admit_one(
+    tx: &mut SqlTransaction,
+    entry: &BatchEntry<'_>,
+    timeout: Duration,
+) -> Result<Option<InboxMatch>, InboxError> {
     let BatchEntry { message, identity, .. } = entry;
     let row = identity.row();
-    let is_written = insert_one(tx, row).await?;
+    let is_written = insert_one(tx, row, timeout).await?;
     if is_written && row.earlier_key.is_none() {
         return Ok(None);
     }
@@ -122,7 +129,7 @@ async fn admit_one(tx: &mut SqlTransaction, entry: &BatchEntry<'_>) -> Result<Op
             // The row under the key belongs to another message. Without a row of its own, this message would still be
             // shown as skipped.
             if let (InboxMatch::OtherMessage { .. }, false, Some(row)) = (known, is_written, identity.own_row()) {
-                insert_one(tx, row).await?;
+                insert_one(tx, row, timeout).await?;
             }
             Ok(None)
         }
@@ -131,8 +138,8 @@ async fn admit_one(tx: &mut SqlTransaction, entry: &BatchEntry<'_>) -> Result<Op
 }
 
 /// Inserts a row whatever its earlier key, and returns false if it was skipped.
-async fn insert_one(tx: &mut SqlTransaction, row: InboxInsert<'_>) -> Result<bool, DatabaseError> {
-    let result = inbox::insert(tx, &[InboxInsert { earlier_key: None, ..row }]).await?;
+async fn insert_one(tx: &mut SqlTransaction, row: InboxInsert<'_>, timeout: Duration) -> Result<bool, DatabaseError> {
+    let result = inbox::insert(tx, &[InboxInsert { earlier_key: None, ..row }], timeout).await?;
     if !result.all_are_new {
         require_durable(tx).await?;
     }

@@ -37,8 +37,12 @@ impl InboxShard {
         self.pool.as_ref().ok_or(DatabaseError::Unsupported)
     }
 
+    pub(super) fn server_timeout(&self) -> Duration {
+        self.handler_timeout + SERVER_TIMEOUT_MARGIN
+    }
+
     pub(super) async fn begin(&self) -> Result<UserTransaction, DatabaseError> {
-        UserTransaction::begin_for_handler(self.pool()?, self.handler_timeout + SERVER_TIMEOUT_MARGIN).await
+        UserTransaction::begin_for_handler(self.pool()?, self.server_timeout()).await
     }
 }
 

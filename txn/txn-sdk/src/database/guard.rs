@@ -108,11 +108,14 @@ impl ConnectionGuard {
         Ok(())
     }
 
-    /// Makes the server end the transaction, and so release its locks, if this client stays silent for `limit`.
-    pub(super) async fn set_server_timeout(&mut self, limit: Duration) -> Result<(), DatabaseError> {
+    /// Runs the statement that makes the server end the transaction, and so release its locks, if this client stays silent for `limit`.
+    pub(super) async fn set_server_timeout(
+        &mut self,
+        statement: Statement,
+        limit: Duration,
+    ) -> Result<(), DatabaseError> {
         self.has_server_timeout = true;
         self.statement_timeout = self.statement_timeout.max(limit + RESPONSE_TIMEOUT);
-        let statement = if self.engine() == Engine::Postgres { Statement::LimitHandler } else { Statement::Begin };
         let query = Query::new(statement).bind("timeout_ms", limit.as_millis() as i64);
         self.run_within(RESPONSE_TIMEOUT, query).await.map(drop)
     }

@@ -35,7 +35,7 @@ pub(crate) use self::guard::ConnectionGuard;
 pub use self::isolation::IsolationLevel;
 pub(crate) use self::query::{Query, SqlExecutor, SqlOutput};
 pub(crate) use self::replication::{require_primary, write_barrier};
-pub(crate) use self::sdk_pool::{SdkPool, SqlTransactionPurpose};
+pub(crate) use self::sdk_pool::{SdkPool, SqlTransactionPurpose, WRITE_SERVER_TIMEOUT};
 #[cfg(feature = "sea-orm")]
 pub use self::sea_orm::SeaOrmTransaction;
 pub(crate) use self::setup::{durability_error, require_durable};

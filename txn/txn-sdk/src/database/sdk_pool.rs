@@ -17,7 +17,7 @@ use super::{
 
 /// The server ends a write of the SDK whose client stays silent for this long. Other instances may wait for its locks.
 /// PostgreSQL's `begin_batch` repeats the value.
-const WRITE_SERVER_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const WRITE_SERVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between two attempts to get SQLite's write lock.
 const SQLITE_LOCK_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -131,7 +131,7 @@ impl SdkPool {
         let isolation = if self.engine() == Engine::Sqlite { None } else { self.isolation };
         guard.begin(isolation.map_or(Statement::BeginUser, IsolationLevel::begin_statement)).await?;
         if let Some(limit) = self.server_timeout {
-            guard.set_server_timeout(limit).await?;
+            guard.set_server_timeout(Statement::Begin, limit).await?;
         }
         Ok(())
     }
@@ -165,7 +165,8 @@ impl SdkPool {
                 .await?;
         }
         if matches!(purpose, Write | Cleanup) {
-            guard.set_server_timeout(WRITE_SERVER_TIMEOUT).await?;
+            let limit = if is_mysql { Statement::Begin } else { Statement::LimitTransaction };
+            guard.set_server_timeout(limit, WRITE_SERVER_TIMEOUT).await?;
             // MySQL lets an administrator write on a replica. A tombstone there would not wait for the primary's open transaction.
             if is_mysql {
                 require_primary(guard).await?;

@@ -55,7 +55,7 @@ statements! {
         BeginSerializable = "begin_serializable" only on MySql | Postgres,
         ReleaseGuard = "release_guard" only on Sqlite | MySql,
         ProbeTransaction = "probe_transaction",
-        LimitHandler = "limit_handler" only on Postgres,
+        LimitTransaction = "limit_transaction" only on Postgres,
         BeginRead = "begin_read",
         BeginWrite = "begin_write",
         BeginBatch = "begin_batch" only on Postgres,
@@ -171,6 +171,11 @@ fn load(engine: Engine, shared: &str, own: &str) -> Vec<Option<String>> {
             Ok(texts) => sql.extend(texts),
             Err(error) => panic!("txn-sdk/{directory}/{}.sql: {error}", engine.name()),
         }
+    }
+    if let Some(limits) = sql[Statement::LimitTransaction as usize].clone()
+        && let Some(insert) = &mut sql[Statement::InsertInboxRows as usize]
+    {
+        *insert = insert.replace("$limit_transaction", &limits);
     }
     sql
 }

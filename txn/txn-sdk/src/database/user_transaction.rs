@@ -29,7 +29,8 @@ impl UserTransaction {
         Self::begin_holding(pool.clone(), Vec::new()).await
     }
 
-    /// Begins a transaction that the server ends if this client stays silent for `server_timeout`.
+    /// Begins a transaction that the server ends if this client stays silent for `server_timeout`. On PostgreSQL, the insert
+    /// of its inbox rows sets that.
     pub(crate) async fn begin_for_handler(pool: &SdkPool, server_timeout: Duration) -> Result<Self, DatabaseError> {
         if pool.endpoint.schema.get().is_none() {
             pool.find_tables(&mut pool.reader()).await?;

@@ -7,7 +7,7 @@ use mq_protocol::ids::UnixMillis;
 
 use super::expiry::STEP_ROWS;
 use super::inbox::{self, SubscriptionId};
-use crate::database::{DatabaseError, Query, SdkPool, SqlExecutor, Statement};
+use crate::database::{DatabaseError, Query, SdkPool, SqlExecutor, Statement, WRITE_SERVER_TIMEOUT};
 
 const DAY_MS: i64 = 86_400_000;
 /// Every exemption has a `created_ms` below this.
@@ -65,6 +65,7 @@ async fn insert(
     let keys = Vec::from_iter(times.iter().map(|born| row_key(subscription, *born)));
     let nulls: Vec<Option<&[u8]>> = vec![None; times.len()];
     let query = Query::new(Statement::InsertInboxRows)
+        .bind("timeout_ms", WRITE_SERVER_TIMEOUT.as_millis() as i64)
         .bind("subscription_id", vec![subscription.0; times.len()])
         .bind("now_ms", 0_i64)
         .bind("born_ms", Vec::from_iter(times.iter().map(|born| born.0)))

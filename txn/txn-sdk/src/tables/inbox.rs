@@ -47,9 +47,19 @@ pub(crate) struct InsertResult {
     pub(crate) all_are_new: bool,
 }
 
+/// Gives a handler's transaction on PostgreSQL its timeouts and a durable commit. [`insert`] does that, too.
+pub(crate) async fn limit_transaction(tx: &mut dyn SqlExecutor, timeout: Duration) -> Result<(), DatabaseError> {
+    Query::new(Statement::LimitTransaction).bind("timeout_ms", timeout.as_millis() as i64).run(tx).await.map(drop)
+}
+
 /// Inserts the rows, and skips those whose keys are taken.
-pub(crate) async fn insert(tx: &mut dyn SqlExecutor, rows: &[InboxInsert<'_>]) -> Result<InsertResult, DatabaseError> {
+pub(crate) async fn insert(
+    tx: &mut dyn SqlExecutor,
+    rows: &[InboxInsert<'_>],
+    timeout: Duration,
+) -> Result<InsertResult, DatabaseError> {
     let query = Query::new(Statement::InsertInboxRows)
+        .bind("timeout_ms", timeout.as_millis() as i64)
         .bind("subscription_id", Vec::from_iter(rows.iter().map(|row| row.subscription.0)))
         .bind("now_ms", clock::now().0)
         .bind("born_ms", Vec::from_iter(rows.iter().map(|row| row.born.0)))

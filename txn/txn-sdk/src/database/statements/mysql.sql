@@ -418,7 +418,7 @@ none
 -- name: end_inbox_probe
 none
 
--- name: limit_handler
+-- name: limit_transaction
 none
 
 -- name: begin_batch

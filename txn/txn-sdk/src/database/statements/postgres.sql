@@ -15,7 +15,7 @@ BEGIN ISOLATION LEVEL REPEATABLE READ;
 -- name: begin_serializable
 BEGIN ISOLATION LEVEL SERIALIZABLE;
 
--- name: limit_handler
+-- name: limit_transaction
 -- These are the settings of the shared `insert`. They end with the transaction, and a timeout that is shorter already stays.
 /*NO LOAD BALANCE*/ SELECT set_config(name, least(nullif(extract(epoch FROM current_setting(name)::interval) * 1000, 0),
         CAST($timeout_ms AS bigint))::bigint::text, true),
@@ -312,10 +312,11 @@ UPDATE $schema.checkback_lease SET until_ms = 0 WHERE producer_group = $group AN
 
 -- name: insert_inbox_rows
 -- With unnest, the planner would count the rows, and plan each call again. With NOT EXISTS, it might scan the table.
--- A serializable read of the inbox would make unrelated deliveries fail.
+-- A serializable read of the inbox would make unrelated deliveries fail. The text of limit_transaction saves a round trip.
 INSERT INTO $schema.checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
 SELECT $subscription_id[i], $now_ms, $born_ms[i], $row_key[i], $message_id[i] FROM generate_subscripts($row_key, 1) AS i
 WHERE (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))
+AND (SELECT count(*) FROM ($limit_transaction) AS limits) > 0
 AND CASE WHEN $earlier_key[i] IS NULL THEN true
     WHEN current_setting('transaction_isolation') <> 'serializable'
     THEN (SELECT 1 FROM $schema.checkback_inbox WHERE row_key = $earlier_key[i]) IS NULL END

@@ -347,7 +347,7 @@ none
 -- name: select_earlier_keys
 none
 
--- name: limit_handler
+-- name: limit_transaction
 none
 
 -- name: begin_batch
