@@ -1,16 +1,10 @@
 """The deadlines of a receive, and what a broker's rejection means for a consumer."""
 
-import socket
-import threading
-import unittest
 from unittest.mock import patch
 
 from fake_broker import OK, UNREACHABLE, ConsumerTestCase, eventually
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.events import RequestReceived
 
-from checkback import AtLeastOnceConsumer, Broker, CheckbackError
+from checkback import AtLeastOnceConsumer, Broker
 
 UNAUTHORIZED = 40100
 TOO_MANY_REQUESTS = 42900
@@ -71,24 +65,3 @@ class ReadinessTest(ConsumerTestCase):
 
     def test_consumer_stays_ready_while_the_broker_is_unreachable(self):
         self.assertTrue(self.is_ready_after(UNREACHABLE))
-
-
-class StartTest(unittest.TestCase):
-    def respond_and_reset(self, listener):
-        """Responds to the headers of one call, as a broker does if their signature is wrong."""
-        server = H2Connection(H2Configuration(client_side=False))
-        server.initiate_connection()
-        with listener.accept()[0] as client:
-            while data := client.recv(65536):
-                for event in server.receive_data(data):
-                    if isinstance(event, RequestReceived):
-                        server.send_headers(event.stream_id, [(":status", "200"), ("content-type", "application/grpc")])
-                        server.reset_stream(event.stream_id)
-                client.sendall(server.data_to_send())
-
-    def test_start_raises_if_the_broker_responds_without_reading_the_request(self):
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            threading.Thread(target=self.respond_and_reset, args=[listener], daemon=True).start()
-            broker = Broker(f"127.0.0.1:{listener.getsockname()[1]}")
-            with self.assertRaisesRegex(CheckbackError, "authentication"):
-                AtLeastOnceConsumer("texts", {"PAID": ignore}, broker=broker).close()

@@ -22,7 +22,7 @@ from google.protobuf.message_factory import GetMessages
 from grpclib.client import Channel, UnaryStreamMethod
 from grpclib.const import Status
 from grpclib.encoding.proto import ProtoCodec
-from grpclib.exceptions import GRPCError, StreamTerminatedError
+from grpclib.exceptions import GRPCError
 
 from ._broker import Broker, parse_addresses
 from ._deadline import Deadline
@@ -42,10 +42,6 @@ _DOWNLOAD_TIMEOUT_S = 300
 # So a connection is replaced before that.
 _MAX_CONNECTION_CALLS = 900
 _MAX_CONNECTION_AGE_S = 600
-_EARLY_RESPONSE = (
-    "the broker has responded before it read the request, which it does when authentication fails: "
-    "check MQ_ACCESS_KEY and MQ_SECRET_KEY"
-)
 _DESCRIPTORS = FileDescriptorSet.FromString((files("checkback") / "_rocketmq.binpb").read_bytes())
 # A private pool avoids a conflict with the official client, which registers the same types in the default pool.
 _MESSAGE_TYPES = GetMessages(_DESCRIPTORS.file, DescriptorPool())
@@ -139,8 +135,6 @@ class Transport:
                 if responses:
                     # The broker may close its connection behind a rejection.
                     _require_accepted(method, responses[0])
-                if _is_early_response(error):
-                    raise BrokerRejectionError(f"{method} failed ({failures[-1]}): {_EARLY_RESPONSE}") from error
                 if may_have_left:
                     break
             else:
@@ -215,14 +209,6 @@ def _error_type_of(error: Exception) -> type[CheckbackError] | None:
         # A load balancer without a broker responds with UNAVAILABLE, or closes the connection.
         return None if error.status == Status.UNAVAILABLE else CheckbackError
     return CheckbackError if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError) else None
-
-
-def _is_early_response(error: Exception) -> bool:
-    """A server that has responded without reading the request resets the stream with NO_ERROR (RFC 9113, 8.1).
-
-    grpclib then drops the response, unless it is an error of HTTP or gRPC. It has the code only in its error's text.
-    """
-    return isinstance(error, StreamTerminatedError) and str(error) == "Stream reset by remote party, error_code: 0"
 
 
 def _require_accepted(method: str, response: Any) -> None:
