@@ -19,7 +19,9 @@ const (
 	// maxQueueTime is the time after which a waiting message returns to the broker, where another consumer may be free.
 	maxQueueTime = time.Second
 	// confirmInterval lets the commits of a busy consumer share a confirmation.
-	confirmInterval = 20 * time.Millisecond
+	confirmInterval = 50 * time.Millisecond
+	// busyRunCommits are the most commits for which a busy run waits, so that its key keeps a share of the workers.
+	busyRunCommits = 16
 )
 
 type buffer[T any] struct {
@@ -34,7 +36,9 @@ type buffer[T any] struct {
 	queuedMessages int
 	busyWorkers    int
 	unconfirmed    []commit[T]
-	confirmAt      time.Time
+	// These two say which runs are among the unconfirmed ones.
+	hasUnconfirmedKey, hasUnconfirmedBusyRun bool
+	confirmAt                                time.Time
 	// handled counts the messages of quick transactions, and fades with prefetchTime from handledAt on.
 	handled   float64
 	handledAt time.Time
@@ -114,6 +118,7 @@ func (b *buffer[T]) take() (next job[T], isOpen bool) {
 		switch {
 		case b.isConfirmationDue():
 			next.commits, b.unconfirmed = b.unconfirmed, nil
+			b.hasUnconfirmedKey, b.hasUnconfirmedBusyRun = false, false
 			b.confirmAt = time.Now().Add(confirmInterval)
 		case b.isClosed:
 			return next, false
@@ -128,14 +133,12 @@ func (b *buffer[T]) take() (next job[T], isOpen bool) {
 	}
 }
 
-// isConfirmationDue lets a commit wait for others only if some are on their way, and no idle worker could continue its key.
+// isConfirmationDue lets commits wait for the interval, unless the next message of a key may wait for them.
 func (b *buffer[T]) isConfirmationDue() bool {
-	if len(b.unconfirmed) == 0 {
-		return false
-	}
-	isAwaited := func(c commit[T]) bool { return c.batch.hasBusyRun() }
-	return b.isClosed || !time.Now().Before(b.confirmAt) ||
-		(len(b.queue) == 0 && (b.busyWorkers == 0 || slices.ContainsFunc(b.unconfirmed, isAwaited)))
+	hasIdleWorker := len(b.queue) == 0
+	return len(b.unconfirmed) > 0 && (b.isClosed || !time.Now().Before(b.confirmAt) ||
+		(b.hasUnconfirmedBusyRun && (hasIdleWorker || len(b.unconfirmed) >= busyRunCommits)) ||
+		(b.hasUnconfirmedKey && hasIdleWorker && b.busyWorkers == 0))
 }
 
 // takeBatch takes the first message of the queue, and those that can share its transaction.
@@ -163,6 +166,10 @@ func (b *buffer[T]) addCommit(c commit[T]) {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
 	b.unconfirmed = append(b.unconfirmed, c)
+	for _, r := range c.batch {
+		b.hasUnconfirmedKey = b.hasUnconfirmedKey || r.hasKey
+		b.hasUnconfirmedBusyRun = b.hasUnconfirmedBusyRun || r.isBusy
+	}
 	if wait := time.Until(b.confirmAt); wait > 0 && len(b.unconfirmed) == 1 {
 		time.AfterFunc(wait, func() {
 			b.mutex.Lock()

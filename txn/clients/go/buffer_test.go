@@ -54,13 +54,28 @@ func TestCommitsOfABacklogShareOneConfirmation(t *testing.T) {
 	}
 }
 
-func TestCommitWaitsForABusyWorkerUnlessItsKeyHasMore(t *testing.T) {
-	for want, keys := range map[bool][]string{false: {"", "a"}, true: {"", "a", "a"}} {
-		b := filledBuffer(2, keys...)
-		b.take()
-		commitNext(b)
-		if got := b.isConfirmationDue(); got != want {
-			t.Errorf("%q: got %t", keys, got)
+func TestCommitIsConfirmedEarlyOnlyIfAKeyMayWait(t *testing.T) {
+	for name, row := range map[string]struct {
+		keys                 []string
+		busyWorkers, commits int
+		isDue                bool
+	}{
+		"no key":                         {[]string{""}, 0, 1, false},
+		"key":                            {[]string{"a"}, 0, 1, true},
+		"key beside a busy worker":       {[]string{"", "a"}, 1, 1, false},
+		"busy key beside a busy worker":  {[]string{"", "a", "a"}, 1, 1, true},
+		"busy key before a backlog":      {append([]string{"a", "a"}, make([]string, 99)...), 0, busyRunCommits - 1, false},
+		"busy key behind enough commits": {append([]string{"a", "a"}, make([]string, 99)...), 0, busyRunCommits, true},
+	} {
+		b := filledBuffer(2, row.keys...)
+		for range row.busyWorkers {
+			b.take()
+		}
+		for range row.commits {
+			commitNext(b)
+		}
+		if got := b.isConfirmationDue(); got != row.isDue {
+			t.Errorf("%s: got %t", name, got)
 		}
 	}
 }

@@ -54,7 +54,8 @@ func (d *dispatcher[T]) handle(ctx context.Context, b batch[T], tasks []*task[T]
 	case db == nil && err != nil:
 		d.fail(b, err)
 	case db == nil:
-		d.finish(b, outcomeHandled)
+		b.setOutcome(outcomeHandled)
+		d.finish(b)
 	case err == nil:
 		d.buffer.addCommit(commit[T]{b, result})
 	case unavailable.isRowLocked:
@@ -102,26 +103,26 @@ func (d *dispatcher[T]) confirm(ctx context.Context, commits []commit[T]) {
 			d.beginOutage(all, err)
 			continue
 		}
+		var confirmed batch[T]
 		for _, c := range commits {
-			switch {
-			case slices.ContainsFunc(c.batch.tasks(), func(t *task[T]) bool { return !keys[string(t.row.key)] }):
+			if slices.ContainsFunc(c.batch.tasks(), func(t *task[T]) bool { return !keys[string(t.row.key)] }) {
 				d.retryOrFail(c.batch, inDoubtError{errNotCommitted})
-			case c.result.isDuplicate:
-				d.finish(c.batch, outcomeDuplicate)
-			default:
-				d.finish(c.batch, outcomeHandled)
+				continue
 			}
+			if c.result.isDuplicate {
+				c.batch.setOutcome(outcomeDuplicate)
+			} else {
+				c.batch.setOutcome(outcomeHandled)
+			}
+			confirmed = append(confirmed, c.batch...)
 		}
+		d.finish(confirmed)
 	}
 }
 
 // finish reports a batch, and lets its runs continue. They wait until now, because a failover may lose an unconfirmed commit.
-func (d *dispatcher[T]) finish(b batch[T], result outcome) {
-	tasks := b.tasks()
-	for _, t := range tasks {
-		t.outcome = result
-	}
-	d.reporter.add(tasks)
+func (d *dispatcher[T]) finish(b batch[T]) {
+	d.reporter.add(b.tasks())
 	var unfinished []*run[T]
 	for _, r := range b {
 		if r.tasks = r.tasks[r.taken:]; len(r.tasks) > 0 {

@@ -3,7 +3,6 @@
 package checkback
 
 import (
-	"slices"
 	"time"
 
 	"checkback.example/checkback/internal/wire"
@@ -33,6 +32,8 @@ type run[T any] struct {
 	tasks []*task[T]
 	// taken counts its first tasks, which are in a batch.
 	taken int
+	// hasKey means that the broker holds its successors back until it is acknowledged.
+	hasKey bool
 	// isBusy means that it came with several messages, so the broker probably has more of its key.
 	isBusy   bool
 	queuedAt time.Time
@@ -50,7 +51,7 @@ func newRuns[T any](tasks []*task[T], isOrdered bool) (runs []*run[T]) {
 			earlier.tasks = append(earlier.tasks, t)
 			earlier.isBusy = true
 		} else {
-			byKey[key] = &run[T]{tasks: []*task[T]{t}}
+			byKey[key] = &run[T]{tasks: []*task[T]{t}, hasKey: key != ""}
 			runs = append(runs, byKey[key])
 		}
 	}
@@ -67,8 +68,10 @@ func (b batch[T]) tasks() (tasks []*task[T]) {
 	return tasks
 }
 
-func (b batch[T]) hasBusyRun() bool {
-	return slices.ContainsFunc(b, func(r *run[T]) bool { return r.isBusy })
+func (b batch[T]) setOutcome(result outcome) {
+	for _, t := range b.tasks() {
+		t.outcome = result
+	}
 }
 
 // commit is a batch whose transaction has reported success, and is not confirmed yet.

@@ -5,7 +5,15 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from checkback import BatchHandler, Message
-from checkback._buffer import CONFIRM_INTERVAL_S, MAX_HELD, MAX_PREFETCH, MAX_QUEUE_TIME_S, Buffer, Wait
+from checkback._buffer import (
+    BUSY_RUN_COMMITS,
+    CONFIRM_INTERVAL_S,
+    MAX_HELD,
+    MAX_PREFETCH,
+    MAX_QUEUE_TIME_S,
+    Buffer,
+    Wait,
+)
 from checkback._database import Commit
 from checkback._run import Batch, Confirmation, Task, Topic, new_runs
 
@@ -149,9 +157,24 @@ class ConfirmationTest(BufferTestCase):
     def confirmed(self):
         return " ".join(names_of(batch.tasks) for batch, _ in self.take().commits)
 
-    def test_lone_commit_is_confirmed_at_once(self):
+    def test_first_commit_after_a_pause_is_confirmed_at_once(self):
+        self.now += CONFIRM_INTERVAL_S
         self.add("-1")
         self.commit()
+        self.assertIsInstance(self.take(), Confirmation)
+
+    def test_only_a_key_ends_the_interval_of_an_idle_consumer(self):
+        self.add("-1")
+        self.commit()
+        self.assertAlmostEqual(self.take().timeout_s, CONFIRM_INTERVAL_S)
+        self.add("a1")
+        self.commit()
+        self.assertEqual(self.confirmed(), "-1 a1")
+
+    def test_busy_key_waits_for_only_a_few_commits_of_a_backlog(self):
+        self.add("a1 a2" + " -1" * BUSY_RUN_COMMITS)
+        for _ in range(BUSY_RUN_COMMITS):
+            self.commit()
         self.assertIsInstance(self.take(), Confirmation)
 
     def test_backlog_comes_before_an_early_confirmation(self):

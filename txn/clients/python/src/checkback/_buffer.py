@@ -22,7 +22,9 @@ MAX_HELD = 4096
 # After this time a waiting message returns to the broker, where another consumer may be free.
 MAX_QUEUE_TIME_S = 1
 # This lets the commits of a busy consumer share a confirmation.
-CONFIRM_INTERVAL_S = 0.02
+CONFIRM_INTERVAL_S = 0.05
+# A busy run waits for at most so many commits, so that its key keeps a share of the workers.
+BUSY_RUN_COMMITS = 16
 
 # Tells a worker or a receiver to ask again. Any thread may call it, and it must not block.
 Waker = Callable[[], object]
@@ -66,7 +68,7 @@ class Buffer:
         # The last one is woken first, so a quiet consumer uses one thread and its connection.
         self._idle_workers: dict[Waker, None] = {}
         self._unconfirmed: dict[Database, Confirmation] = {}
-        self._has_unconfirmed_busy_run = False
+        self._has_unconfirmed_key = self._has_unconfirmed_busy_run = False
         self._confirm_at = -math.inf
         self._due_confirmations: list[Confirmation] = []
 
@@ -99,7 +101,7 @@ class Buffer:
             if self._is_confirmation_due(now):
                 self._due_confirmations += self._unconfirmed.values()
                 self._unconfirmed = {}
-                self._has_unconfirmed_busy_run = False
+                self._has_unconfirmed_key = self._has_unconfirmed_busy_run = False
                 self._confirm_at = now + CONFIRM_INTERVAL_S
             job: Job
             if self._due_confirmations:
@@ -123,7 +125,9 @@ class Buffer:
             if database not in self._unconfirmed:
                 self._unconfirmed[database] = Confirmation(database, [])
             self._unconfirmed[database].commits.append((batch, commit))
-            self._has_unconfirmed_busy_run |= any(run.is_busy for run in batch.runs)
+            for run in batch.runs:
+                self._has_unconfirmed_key |= run.has_key
+                self._has_unconfirmed_busy_run |= run.is_busy
 
     def release(self, job: Job, handled: int, duration_s: float) -> bool:
         """Ends a job that has handled so many messages. Returns True if the workers have nothing left to do."""
@@ -182,11 +186,13 @@ class Buffer:
             self._wake_worker()
 
     def _is_confirmation_due(self, now: float) -> bool:
-        """A commit waits for others only if some are on their way, and no idle worker could continue its key."""
-        if not self._unconfirmed:
-            return False
-        is_awaited = not self._queue and (not self._busy_workers or self._has_unconfirmed_busy_run)
-        return is_awaited or self._is_closed or now >= self._confirm_at
+        """Commits wait for the interval, unless the next message of a key may wait for them."""
+        if self._has_unconfirmed_busy_run:
+            commits = sum(len(confirmation.commits) for confirmation in self._unconfirmed.values())
+            is_awaited = not self._queue or commits >= BUSY_RUN_COMMITS
+        else:
+            is_awaited = self._has_unconfirmed_key and not self._queue and not self._busy_workers
+        return bool(self._unconfirmed) and (is_awaited or self._is_closed or now >= self._confirm_at)
 
     def _take_batch(self) -> Batch:
         """Takes the first message of the queue, and those that can share its transaction."""

@@ -64,6 +64,8 @@ class Run:
     """
 
     tasks: list[Task]
+    # The broker holds its successors back until it is acknowledged.
+    has_key: bool
     # So many of its first tasks are in a batch.
     taken: int = 0
     # It came with several messages, so the broker probably has more of its key.
@@ -98,5 +100,5 @@ def new_runs(tasks: list[Task], *, ordered: bool) -> list[Run]:
             earlier.tasks.append(task)
             earlier.is_busy = True
         else:
-            runs[key] = Run([task])
+            runs[key] = Run([task], has_key=key is not task)
     return list(runs.values())

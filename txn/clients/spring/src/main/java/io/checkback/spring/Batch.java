@@ -12,8 +12,4 @@ record Batch(List<Run> runs, List<Task> tasks) {
     List<InboxRow> rows() {
         return tasks.stream().map(it -> it.row).toList();
     }
-
-    boolean hasBusyRun() {
-        return runs.stream().anyMatch(it -> it.isBusy);
-    }
 }

@@ -13,6 +13,7 @@ import java.util.concurrent.locks.Condition;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.LongSupplier;
+import java.util.function.Predicate;
 import java.util.function.Supplier;
 
 /**
@@ -28,7 +29,9 @@ final class Buffer {
     /** After this time a waiting message returns to the broker, where another consumer may be free. */
     static final long MAX_QUEUE_TIME_NANOS = TimeUnit.SECONDS.toNanos(1);
     /** Lets the commits of a busy consumer share a confirmation. */
-    static final long CONFIRM_INTERVAL_NANOS = TimeUnit.MILLISECONDS.toNanos(20);
+    static final long CONFIRM_INTERVAL_NANOS = TimeUnit.MILLISECONDS.toNanos(50);
+    /** A busy run waits for at most so many commits, so that its key keeps a share of the workers. */
+    static final int BUSY_RUN_COMMITS = 16;
 
     /** A batch whose transaction has reported success, and is not confirmed yet. */
     record Commit(Batch batch, CommitResult result) {}
@@ -154,10 +157,15 @@ final class Buffer {
         awaitsConfirmation = false;
     }
 
-    /** A commit waits for others only if some are on their way, and no idle worker could continue its key. */
+    /** Commits wait for the interval, unless the next message of a key may wait for them. */
     private boolean isConfirmationDue() {
         return !unconfirmed.isEmpty() && (isClosed || nanoTime.getAsLong() - confirmAtNanos >= 0
-                || (queue.isEmpty() && (busyWorkers == 0 || unconfirmed.stream().anyMatch(it -> it.batch().hasBusyRun()))));
+                || ((queue.isEmpty() || unconfirmed.size() >= BUSY_RUN_COMMITS) && hasUnconfirmed(run -> run.isBusy))
+                || (queue.isEmpty() && busyWorkers == 0 && hasUnconfirmed(run -> run.hasKey)));
+    }
+
+    private boolean hasUnconfirmed(Predicate<Run> isWanted) {
+        return unconfirmed.stream().anyMatch(commit -> commit.batch().runs().stream().anyMatch(isWanted));
     }
 
     /** The commits of other shards stay due, so a silent shard delays none of them. */

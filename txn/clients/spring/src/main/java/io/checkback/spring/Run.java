@@ -12,6 +12,8 @@ final class Run {
     final List<Task> tasks = new ArrayList<>();
     /** Counts its first tasks, which are in a batch. */
     int taken;
+    /** The broker holds its successors back until it is acknowledged. */
+    boolean hasKey;
     /** It came with several messages, so the broker probably has more of its key. */
     boolean isBusy;
     long queuedAtNanos;
@@ -24,6 +26,7 @@ final class Run {
             Object key = isOrdered ? Integer.valueOf(task.queue) : task.message.orderKey();
             var run = key == null ? new Run() : byKey.computeIfAbsent(key, it -> new Run());
             if (run.tasks.isEmpty()) {
+                run.hasKey = key != null;
                 runs.add(run);
             } else {
                 run.isBusy = true;

@@ -102,10 +102,31 @@ class BufferTest {
 
     @Test
     void loneCommitIsConfirmedAtOnce() {
-        beginConfirmInterval();
         add("1");
         commit();
         assertEquals(1, buffer.poll().commits().size());
+    }
+
+    @Test
+    void onlyAKeyEndsTheIntervalOfAnIdleConsumer() {
+        beginConfirmInterval();
+        add("1");
+        commit();
+        assertNull(buffer.poll());
+        add("a1");
+        commit();
+        assertEquals(2, buffer.poll().commits().size());
+    }
+
+    @Test
+    void busyKeyWaitsForOnlyAFewCommitsOfABacklog() {
+        beginConfirmInterval();
+        add("a1", "a2");
+        for (int count = 0; count < Buffer.BUSY_RUN_COMMITS; count++) {
+            add("1");
+            commit();
+        }
+        assertEquals(Buffer.BUSY_RUN_COMMITS, buffer.poll().commits().size());
     }
 
     @Test
@@ -121,7 +142,7 @@ class BufferTest {
     @Test
     void commitWaitsForThatOfABusyWorker() {
         beginConfirmInterval();
-        add("1", "2");
+        add("1", "a1");
         buffer.poll();
         commit();
         assertNull(buffer.poll());
