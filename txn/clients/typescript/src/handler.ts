@@ -1,0 +1,85 @@
+// Calls a user's handler, which may exceed its timeout or never return.
+
+import type { Message } from "./message.js";
+
+/** A handler that ignores its timeout is abandoned so much later. */
+export const GRACE_MS = 10_000;
+
+export interface Context<Tx> {
+  /** The transaction for the handler's writes. The consumer commits it. */
+  readonly tx: Tx;
+  /** It aborts at the handler's timeout. */
+  readonly signal: AbortSignal;
+}
+
+export type Handler<Body, Tx> = (message: Message<Body>, context: Context<Tx>) => unknown;
+export type BatchHandler<Body, Tx> = (messages: Message<Body>[], context: Context<Tx>) => unknown;
+
+/** A handler with its messages. */
+export type Effect<Tx> = (context: Context<Tx>) => unknown;
+
+export class TimeoutError extends Error {
+  override name = "TimeoutError";
+}
+
+export function handlerTimeout(timeoutMs: number, options?: ErrorOptions): TimeoutError {
+  return new TimeoutError(`the handler has exceeded its timeout of ${timeoutMs} ms`, options);
+}
+
+class Call<Tx> implements Context<Tx> {
+  readonly tx: Tx;
+  readonly #timeoutMs: number;
+  readonly #began = performance.now();
+  #controller: AbortController | undefined;
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(tx: Tx, timeoutMs: number) {
+    this.tx = tx;
+    this.#timeoutMs = timeoutMs;
+  }
+
+  // Most handlers use no signal, and so pay for no controller and no timer.
+  get signal(): AbortSignal {
+    if (!this.#controller) {
+      const controller = new AbortController();
+      this.#controller = controller;
+      this.#timer = setTimeout(
+        () => controller.abort(handlerTimeout(this.#timeoutMs)),
+        Math.max(this.#remainingMs(), 0),
+      );
+    }
+    return this.#controller.signal;
+  }
+
+  /** Throws if the call has taken too long. The clock decides, because a handler can block the timers. */
+  end(options?: ErrorOptions): void {
+    clearTimeout(this.#timer);
+    if (this.#controller?.signal.aborted || this.#remainingMs() < 0) throw handlerTimeout(this.#timeoutMs, options);
+  }
+
+  #remainingMs(): number {
+    return this.#began + this.#timeoutMs - performance.now();
+  }
+}
+
+/** Fails if the handler returns after its timeout, even without an error. */
+export async function callHandler<Tx>(effect: Effect<Tx>, tx: Tx, timeoutMs: number): Promise<void> {
+  const call = new Call(tx, timeoutMs);
+  try {
+    await effect(call);
+  } catch (cause) {
+    call.end({ cause });
+    throw cause;
+  }
+  call.end();
+}
+
+/** Calls a handler that has no transaction, and stops waiting for one that hangs. */
+export function callOrAbandon<Tx>(effect: Effect<Tx>, timeoutMs: number): Promise<void> {
+  return new Promise((resolve, reject) => {
+    const timer = setTimeout(() => reject(handlerTimeout(timeoutMs)), timeoutMs + GRACE_MS);
+    callHandler(effect, undefined as Tx, timeoutMs)
+      .then(resolve, reject)
+      .finally(() => clearTimeout(timer));
+  });
+}

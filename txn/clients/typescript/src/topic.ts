@@ -1,0 +1,69 @@
+// A topic's name, and how its bodies become bytes and values again.
+
+import { requireName } from "./limits.js";
+
+const MAX_TOPIC_LENGTH = 127;
+
+/** The part of [Standard Schema](https://standardschema.dev) that a topic uses. Zod and Valibot implement it. */
+export interface Schema<Input, Output> {
+  readonly "~standard": {
+    readonly validate: (value: unknown) => Validation<Output> | Promise<Validation<Output>>;
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+  };
+}
+
+type Validation<Output> =
+  { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
+
+interface Issue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+/** A publisher passes an `Input`, and a handler gets an `Output`. Both functions throw for an invalid body. */
+export interface Topic<Input, Output> {
+  readonly name: string;
+  readonly encode: (body: Input) => Buffer;
+  readonly decode: (bytes: Buffer) => Output;
+}
+
+/** Declares a topic whose bodies are JSON. The schema checks each one when it is published, and before it is handled. */
+export function topic<Input, Output>(name: string, schema: Schema<Input, Output>): Topic<Input, Output>;
+/** Declares a topic whose bodies are bytes. A string is published as UTF-8. */
+export function topic(name: string): Topic<string | Uint8Array, Buffer>;
+export function topic(name: string, schema?: Schema<unknown, unknown>): Topic<never, unknown> {
+  requireName("topic", name, MAX_TOPIC_LENGTH);
+  if (schema === undefined)
+    return { name, encode: (body: string | Uint8Array) => toBytes(name, body), decode: (bytes) => bytes };
+  if (!schema?.["~standard"]) throw new TypeError(`the schema of ${name} must implement Standard Schema`);
+  return {
+    name,
+    encode(body: unknown) {
+      const json = JSON.stringify(body) ?? "null";
+      // The handler's schema sees the JSON, in which a Date has become a string.
+      parse(name, schema, json);
+      return Buffer.from(json);
+    },
+    decode: (bytes) => parse(name, schema, bytes.toString()),
+  };
+}
+
+function toBytes(name: string, body: string | Uint8Array): Buffer {
+  if (typeof body === "string" || body instanceof Uint8Array) return Buffer.from(body);
+  throw new TypeError(`the body of ${name} must be a string or bytes: for JSON, declare the topic with a schema`);
+}
+
+function parse<Output>(name: string, schema: Schema<unknown, Output>, json: string): Output {
+  const result = schema["~standard"].validate(JSON.parse(json));
+  if (result instanceof Promise) {
+    result.catch(() => {});
+    throw new TypeError(`the schema of ${name} must validate synchronously, and must not throw`);
+  }
+  if (!result.issues) return result.value;
+  throw new TypeError(`the body of ${name} fails its schema: ${result.issues.map(describeIssue).join("; ")}`);
+}
+
+function describeIssue({ path = [], message }: Issue): string {
+  const keys = path.map((part) => String(typeof part === "object" ? part.key : part));
+  return keys.length > 0 ? `${keys.join(".")}: ${message}` : message;
+}
