@@ -19,8 +19,8 @@ shop_web := seckill-demo/web
 console_web := mq-core/client/mq-console/web
 
 # $(call in_each_library,TARGETS) runs them side by side, because each library's first build waits for its downloads.
-library_programs := cc go1.24 javac mvn python3-venv
-in_each_library = printf '%s\n' go python spring | xargs -P 3 -I LANGUAGE $(MAKE) -C txn/clients/LANGUAGE $(1)
+library_programs := cc go1.24 javac mvn npm python3-venv
+in_each_library = printf '%s\n' go python spring typescript | xargs -P 4 -I LANGUAGE $(MAKE) -C txn/clients/LANGUAGE $(1)
 
 nextest_tool := target/tools/cargo-nextest@0.9.132
 deny_tool := target/tools/cargo-deny@0.19.0
@@ -103,7 +103,7 @@ test-smoke: pages $(nextest_tool)/installed ## Runs the ignored tests in modules
 	$(playwright) $(shop_web) -- purchase --grep 'order-service dies'
 	$(playwright) $(console_web) -- checkback.spec --grep 'the overview leads'
 
-test-libraries: pages $(nextest_tool)/installed ## Runs the tests of the libraries for Go, Python and Spring, and their contract on SQLite and PostgreSQL
+test-libraries: pages $(nextest_tool)/installed ## Runs the tests of the libraries for Go, Python, Spring and TypeScript, and their contract on SQLite and PostgreSQL
 	@$(require) cargo initdb $(library_programs)
 	$(call in_each_library,test example driver)
 	$(nextest) --profile contract --run-ignored all $(ARGS)
@@ -119,7 +119,7 @@ slow_tests := $(nextest) --features txn-sdk/slow-tests --run-ignored all
 
 test-slow: pages servers $(nextest_tool)/installed ## Runs all Rust tests; PROFILE=NAME chooses an area, and ARGS=NAME a test
 	$(MAKE) -C $(clients)
-	for language in go node python spring; do $(MAKE) -C txn/clients/$$language example; done
+	for language in go python spring typescript; do $(MAKE) -C txn/clients/$$language example; done
 	$(MAKE) -C order-service/tests/it/stripe
 	$(MAKE) -C $(bench_programs) orders-python
 	$(MAKE) -C docker image-tools
@@ -225,6 +225,7 @@ audit: $(deny_tool)/installed ## Checks the Rust dependencies for advisories, li
 
 clean: ## Removes everything that was built
 	rm -rf target node_modules {$(shop_web),$(console_web)}/{built/pages,src/api/generated}
+	rm -rf txn/clients/typescript/{build,dist,node_modules,src/generated} txn/clients/conformance/drivers/typescript/generated
 
 ## Measure (the first build has link-time optimisation, and takes up to 50 minutes on two cores)
 

@@ -7,7 +7,7 @@ updates:
     groups:
       compatible: {update-types: [minor, patch]}
   - package-ecosystem: npm
-    directory: /
+    directories: [/, /txn/clients/typescript]
     schedule: {interval: monthly}
     groups:
       compatible: {update-types: [minor, patch]}

@@ -31,7 +31,7 @@ images: static image-tools
 
 # The tarball, the .deb, the libraries, the image archives, the licences and the checksums, in target/artifacts.
 dist: package-tools images
-	for language in spring python go; do $(MAKE) -C ../txn/clients/$$language dist; done
+	for language in spring python go typescript; do $(MAKE) -C ../txn/clients/$$language dist; done
 	rm -rf $(target)/artifacts
 	./list-dependencies $(target)/artifacts $(features)
 	install --mode=644 --target-directory=$(target)/artifacts $(target)/libraries/*/*

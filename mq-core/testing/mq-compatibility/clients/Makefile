@@ -25,6 +25,7 @@ drivers:
 	$(MAKE) -C $(root)/txn/clients/spring driver
 	$(MAKE) -C $(root)/txn/clients/go driver
 	$(MAKE) -C $(root)/txn/clients/python driver
+	$(MAKE) -C $(root)/txn/clients/typescript driver
 
 spellings: $(target)/apache/fetched
 	java -cp '$(target)/apache/lib/*' spellings/Spellings.java $(root)/mq-core/common/mq-protocol/tests/spellings
