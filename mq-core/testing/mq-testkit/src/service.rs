@@ -52,6 +52,15 @@ pub const PYTHON_SQLALCHEMY_ASYNC: Variant = Variant { language: "python", name:
 pub const PYTHON_DJANGO: Variant = Variant { language: "python", name: "django" };
 /// Its transactions are views under `ATOMIC_REQUESTS`.
 pub const PYTHON_DJANGO_REQUESTS: Variant = Variant { language: "python", name: "django-requests" };
+pub const TYPESCRIPT_PG: Variant = Variant { language: "typescript", name: "pg" };
+pub const TYPESCRIPT_POSTGRESJS: Variant = Variant { language: "typescript", name: "postgres" };
+pub const TYPESCRIPT_MYSQL2: Variant = Variant { language: "typescript", name: "mysql2" };
+pub const TYPESCRIPT_SQLITE: Variant = Variant { language: "typescript", name: "better-sqlite3" };
+/// These three choose their driver by the database's URL.
+pub const TYPESCRIPT_KYSELY: Variant = Variant { language: "typescript", name: "kysely" };
+pub const TYPESCRIPT_DRIZZLE: Variant = Variant { language: "typescript", name: "drizzle" };
+pub const TYPESCRIPT_PRISMA: Variant = Variant { language: "typescript", name: "prisma" };
+pub const TYPESCRIPT_DRIZZLE_POSTGRESJS: Variant = Variant { language: "typescript", name: "drizzle-postgres" };
 /// It sends half messages. Its driver is a part of the relay's tests, so [`Variant::driver`] does not find it.
 pub const RUST: Variant = Variant { language: "rust", name: "sea-orm" };
 /// The driver of [`RUST`] with the outbox, and a relay in its own process.

@@ -31,29 +31,28 @@ sdk_examples := (package(txn-sdk) & test(/^examples::smoke::|^crash_test::.*(pas
 # A release's driver knows only the commands of its time, so these cases must need no later ones.
 contract_cases := every_case_has_its_outcome|repeated_delivery_changes_the_database_once
 contract_variants := spring_jdbc|go_sql|python_sqlalchemy
-contract := (package(conformance) & test(/^(examples|node)::|::($(contract_cases))::($(contract_variants))_on_/))
+contract := (package(conformance) & test(/^examples::.*::(spring|go|python)|::($(contract_cases))::($(contract_variants))_on_/))
 
 test: packages git $(addprefix programs-,$(versions)) $(addprefix libraries-,$(versions)) $(addprefix servers-,$(versions))
 
 packages: dist
-	$(call build,go python spring,$(root),$(root),$(output)/$@)
-	$(call run,$(output)/$@,$(call first_programs,go|python|spring))
+	$(call build,go python spring typescript,$(root),$(root),$(output)/$@)
+	$(call run,$(output)/$@,$(call first_programs,go|python|spring|typescript))
 
 git:
 	git init --quiet --bare --initial-branch main $(repository)
 	git push --quiet --force $(repository) HEAD:refs/heads/main
-	$(call build,mq go python rust,$(root),file://$(repository),$(output)/$@)
-	export MQ_BIN=$(output)/$@/contract-mq/bin/mq; $(call run,$(output)/$@,$(call first_programs,go|python|rust_on_sqlite))
+	$(call build,mq go python rust typescript,$(root),file://$(repository),$(output)/$@)
+	export MQ_BIN=$(output)/$@/contract-mq/bin/mq; $(call run,$(output)/$@,$(call first_programs,go|python|rust_on_sqlite|typescript))
 
+# No release has the library for TypeScript yet, so this target and the next one leave it out.
 programs-%: $(output)/%/Cargo.toml dist always
 	$(call build,go python spring rust,$(<D),$(root),$(output)/$@)
 	$(call run,$(output)/$@,$(call first_programs,go|python|spring|rust) + $(sdk_examples))
 
-# Node's programs use no library of ours, so only the broker and the tables can break them.
 libraries-%: $(output)/%/Cargo.toml always
 	for language in go python spring; do $(MAKE) -C $(<D)/txn/clients/$$language example driver; done
 	for language in go python; do $(MAKE) -C $(<D)/txn/clients/$$language dist; done
-	$(MAKE) -C $(<D)/txn/clients/node example
 	$(call build,go python rust,$(<D),$(<D),$(<D)/target)
 	$(call run,$(<D)/target,$(call first_programs,go|python|rust) + $(sdk_examples) + $(contract))
 
@@ -62,7 +61,7 @@ servers-%: $(output)/%/Cargo.toml always
 	export RELEASED_MQ_BIN=$(output)/$@/debug/mq; $(call run,$(output)/$@,package(mq-server) & test(/^upgrade::released_servers::/))
 
 dist:
-	for language in go python spring; do $(MAKE) -C $(root)/txn/clients/$$language dist; done
+	for language in go python spring typescript; do $(MAKE) -C $(root)/txn/clients/$$language dist; done
 
 # The tree of a release appears whole or not at all.
 $(output)/%/Cargo.toml: commit = $(shell awk '$$1 == "$*" { print $$2 }' versions)

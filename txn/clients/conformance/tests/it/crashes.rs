@@ -55,6 +55,7 @@ async fn wait_for_check(deployment: &Deployment, key: &str) {
 test_rows!(rows_match_messages_when_relays_and_master_are_killed:
     go_on_postgres(GO_PGX, Postgres),
     python_on_mysql(PYTHON_SQLALCHEMY, MySql),
+    typescript_on_postgres(TYPESCRIPT_PG, Postgres),
 );
 
 async fn rows_match_messages_when_relays_and_master_are_killed(variant: Variant, kind: DatabaseKind) {

@@ -16,7 +16,14 @@ use super::{in_each_language, on_postgres, test_rows};
 
 in_each_language!(consumer_replaces_silent_connections: rust_on_postgres(RUST, Postgres), rust_on_mysql(RUST, MySql));
 on_postgres!(slow_handler_keeps_its_connection);
-in_each_language!(consumer_follows_a_switchover: rust_on_postgres(RUST, Postgres), rust_on_mysql(RUST, MySql));
+in_each_language!(consumer_follows_a_switchover:
+    rust_on_postgres(RUST, Postgres),
+    rust_on_mysql(RUST, MySql),
+    typescript_postgresjs(TYPESCRIPT_POSTGRESJS, Postgres),
+    typescript_kysely(TYPESCRIPT_KYSELY, Postgres),
+    typescript_drizzle(TYPESCRIPT_DRIZZLE, Postgres),
+    typescript_prisma(TYPESCRIPT_PRISMA, Postgres),
+);
 on_postgres!(member_has_queues_only_while_it_reaches_the_database: rust(RUST, Postgres));
 test_rows!(waiters_commit_when_the_first_writer_of_a_key_rolls_back:
     rust_on_mariadb(RUST, MariaDb),
@@ -28,6 +35,7 @@ test_rows!(transaction_with_an_old_snapshot_publishes_in_order:
     python_on_mariadb(PYTHON_SQLALCHEMY, MariaDb),
     rust_on_mariadb(RUST, MariaDb),
     rust_outbox_on_mariadb(RUST_OUTBOX, MariaDb),
+    typescript_on_mariadb(TYPESCRIPT_MYSQL2, MariaDb),
 );
 
 /// Sends numbers to all queues, and waits until each has one effect in `database`.

@@ -28,6 +28,7 @@ in_each_language!(only_the_bad_message_of_a_batch_fails:
     rust_on_mysql(RUST, MySql),
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+    typescript_on_sqlite(TYPESCRIPT_SQLITE, Sqlite),
 );
 on_postgres!(ordered_batch_waits_at_its_bad_message);
 test_rows!(message_is_not_acknowledged_if_its_handler_breaks_the_transaction:
@@ -42,6 +43,17 @@ test_rows!(message_is_not_acknowledged_if_its_handler_breaks_the_transaction:
     // After a ROLLBACK, SQLite commits each statement of a `*sql.Tx` by itself, and `database/sql` cannot prevent that.
     go_on_sqlite(GO_SQL, Sqlite, &["ROLLBACK"]),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
+    typescript_on_postgres(TYPESCRIPT_PG, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
+    typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
+    typescript_postgresjs(TYPESCRIPT_POSTGRESJS, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
+    typescript_kysely(TYPESCRIPT_KYSELY, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
+    typescript_drizzle(TYPESCRIPT_DRIZZLE, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
+    typescript_prisma(TYPESCRIPT_PRISMA, Postgres, &[super::FAILING_QUERY, "ROLLBACK", "COMMIT"]),
+    typescript_kysely_on_mysql(TYPESCRIPT_KYSELY, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
+    typescript_drizzle_on_mysql(TYPESCRIPT_DRIZZLE, MySql, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
+    typescript_prisma_on_mariadb(TYPESCRIPT_PRISMA, MariaDb, &["ROLLBACK", super::WRITE_AFTER_ROLLBACK]),
+    // As in Go, a statement after the ROLLBACK would commit by itself.
+    typescript_on_sqlite(TYPESCRIPT_SQLITE, Sqlite, &["ROLLBACK"]),
 );
 // These variants keep their connections. The driver for psycopg opens one for each transaction.
 test_rows!(schema_that_a_handler_leaves_on_its_session_repeats_no_effect:
@@ -51,19 +63,32 @@ test_rows!(schema_that_a_handler_leaves_on_its_session_repeats_no_effect:
     go_on_mysql(GO_SQL, MySql),
     python_on_postgres(PYTHON_DJANGO, Postgres),
     python_on_mysql(PYTHON_SQLALCHEMY, MySql),
+    typescript_on_postgres(TYPESCRIPT_PG, Postgres),
+    typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql),
 );
 test_rows!(message_is_not_acknowledged_with_a_part_of_its_effect:
     spring_on_mysql(SPRING_JDBC, MySql),
     go_on_mysql(GO_SQL, MySql),
     python_on_mysql(PYTHON_DJANGO, MySql),
+    typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql),
 );
-in_each_language!(handler_that_hangs_holds_neither_its_locks_nor_its_worker: python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres));
+in_each_language!(handler_that_hangs_holds_neither_its_locks_nor_its_worker:
+    python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
+    typescript_postgresjs(TYPESCRIPT_POSTGRESJS, Postgres),
+    typescript_kysely(TYPESCRIPT_KYSELY, Postgres),
+    typescript_drizzle(TYPESCRIPT_DRIZZLE, Postgres),
+    typescript_prisma(TYPESCRIPT_PRISMA, Postgres),
+    typescript_kysely_on_mysql(TYPESCRIPT_KYSELY, MySql),
+    typescript_drizzle_on_mysql(TYPESCRIPT_DRIZZLE, MySql),
+    typescript_prisma_on_mariadb(TYPESCRIPT_PRISMA, MariaDb),
+);
 test_rows!(pooled_connection_keeps_no_timeout_of_the_inbox:
     spring_jdbc_on_mysql(SPRING_JDBC, MySql),
     spring_jpa_on_mysql(SPRING_JPA, MySql),
     go_on_mysql(GO_SQL, MySql),
     python_sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
     python_django_on_mysql(PYTHON_DJANGO, MySql),
+    typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql),
 );
 on_postgres!(handler_commits_durably_and_keeps_a_shorter_timeout: rust(RUST, Postgres));
 on_postgres!(messages_behind_a_slow_handler_go_to_another_consumer: rust(RUST, Postgres));
@@ -73,6 +98,7 @@ test_rows!(shard_that_is_down_does_not_slow_the_other:
     spring(SPRING_JDBC_ROUTING, Postgres),
     go(GO_PGX, Postgres),
     python(PYTHON_SQLALCHEMY, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
 );
 
 async fn start(engine: impl Into<Engine>) -> Deployment {

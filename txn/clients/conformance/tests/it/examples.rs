@@ -15,6 +15,7 @@ test_rows!(example_publishes_points_for_the_shops_order_paid:
     spring(SPRING_JDBC, Postgres),
     go(GO_SQL, Postgres),
     python(PYTHON_PSYCOPG, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
 );
 
 async fn example_publishes_points_for_the_shops_order_paid(variant: Variant, kind: DatabaseKind) {

@@ -14,21 +14,25 @@ test_rows!(second_consumer_of_a_process_with_other_tags_does_not_start:
     go(GO_SQL, Postgres),
     spring(SPRING_JDBC, Postgres),
     python(PYTHON_PSYCOPG, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
 );
 test_rows!(waiting_messages_reach_the_handler_of_their_tag:
     go(GO_SQL, Postgres),
     spring(SPRING_JDBC, Postgres),
     python(PYTHON_PSYCOPG, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
 );
 test_rows!(failed_messages_return_to_the_handler_of_their_tag:
     go(GO_SQL, Postgres),
     spring(SPRING_JDBC, Postgres),
     python(PYTHON_PSYCOPG, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
 );
 test_rows!(retry_never_reaches_the_handler_of_another_tag:
     go(GO_SQL, Postgres),
     spring(SPRING_JDBC, Postgres),
     python(PYTHON_PSYCOPG, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
 );
 
 async fn second_consumer_of_a_process_with_other_tags_does_not_start(variant: Variant, kind: DatabaseKind) {

@@ -116,6 +116,12 @@ async fn python_program_writes_a_receipt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the programs that `make test-releases` builds"]
+async fn typescript_program_writes_a_receipt() {
+    Box::pin(assert_writes_a_receipt("typescript")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the programs that `make test-releases` builds"]
 async fn spring_program_handles_its_message() {
     let database = ServiceDatabase::create(DatabaseKind::Postgres).await;
     let shop = Shop::on(&database);

@@ -28,34 +28,47 @@ in_each_variant!(repeated_delivery_changes_the_database_once:
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
     python_django_on_sqlite(PYTHON_DJANGO, Sqlite),
+    typescript_on_sqlite(TYPESCRIPT_SQLITE, Sqlite),
+    typescript_kysely_on_sqlite(TYPESCRIPT_KYSELY, Sqlite),
+    typescript_drizzle_on_sqlite(TYPESCRIPT_DRIZZLE, Sqlite),
+    typescript_prisma_on_sqlite(TYPESCRIPT_PRISMA, Sqlite),
 );
 in_each_language!(message_before_the_horizon_is_rejected_unless_an_operator_allows_it:
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+    typescript_on_sqlite(TYPESCRIPT_SQLITE, Sqlite),
 );
 in_each_language!(needed_dead_letter_takes_effect_before_the_horizon:
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+    typescript_on_sqlite(TYPESCRIPT_SQLITE, Sqlite),
 );
 on_postgres!(delay_does_not_count_as_age:
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+    typescript_on_sqlite(TYPESCRIPT_SQLITE, Sqlite),
 );
 on_postgres!(confirmation_does_not_scan_a_small_inbox);
 in_each_language!(message_has_the_row_of_the_contract:
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
+    typescript_on_sqlite(TYPESCRIPT_SQLITE, Sqlite),
 );
 in_each_language!(explain_shows_the_row_in_a_cluster_with_users);
 in_each_language!(only_a_bad_message_becomes_a_dead_letter_in_an_outage:
     go_gorm(GO_GORM_PREPARED, Postgres),
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
     python_django(PYTHON_DJANGO, Postgres),
+    typescript_postgresjs(TYPESCRIPT_POSTGRESJS, Postgres),
+    typescript_kysely(TYPESCRIPT_KYSELY, Postgres),
+    typescript_drizzle(TYPESCRIPT_DRIZZLE, Postgres),
+    typescript_prisma(TYPESCRIPT_PRISMA, Postgres),
 );
 crate::test_rows!(new_group_starts_at_the_oldest_message:
     spring(SPRING_JDBC, Postgres),
     go(GO_SQL, Postgres),
     python(PYTHON_PSYCOPG, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
 );
 
 async fn repeated_delivery_changes_the_database_once(variant: Variant, engine: impl Into<Engine>) {

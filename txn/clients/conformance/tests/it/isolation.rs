@@ -18,6 +18,10 @@ in_each_language!(serializable_handlers_lose_no_update:
     python_django_on_mysql(PYTHON_DJANGO, MySql),
     python_async(PYTHON_SQLALCHEMY_ASYNC, Postgres),
     python_django(PYTHON_DJANGO, Postgres),
+    typescript_postgresjs(TYPESCRIPT_POSTGRESJS, Postgres),
+    typescript_kysely(TYPESCRIPT_KYSELY, Postgres),
+    typescript_drizzle(TYPESCRIPT_DRIZZLE, Postgres),
+    typescript_prisma(TYPESCRIPT_PRISMA, Postgres),
 );
 on_postgres!(serializable_handlers_that_only_insert_run_once);
 on_postgres!(first_try_succeeds_behind_pgpool_with_a_lagging_standby);

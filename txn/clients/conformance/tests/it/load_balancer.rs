@@ -16,7 +16,11 @@ use super::test_rows;
 /// Each pair of messages takes at least one request to receive, and one to acknowledge.
 const MESSAGES: usize = 1100;
 
-test_rows!(no_delivery_fails_at_the_request_limit: python(PYTHON_SQLALCHEMY, Postgres), spring(SPRING_JDBC, Postgres));
+test_rows!(no_delivery_fails_at_the_request_limit:
+    python(PYTHON_SQLALCHEMY, Postgres),
+    spring(SPRING_JDBC, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
+);
 
 async fn no_delivery_fails_at_the_request_limit(variant: Variant, kind: DatabaseKind) {
     let mut deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;

@@ -1,5 +1,5 @@
-//! The libraries for Spring, Go, Python and Rust with real processes: a broker, relays, a database, and a service of each
-//! language. `make test-slow PROFILE=languages` builds the services and runs these tests.
+//! The libraries for Spring, Go, Python, TypeScript and Rust with real processes: a broker, relays, a database, and a service
+//! of each language. `make test-slow PROFILE=languages` builds the services and runs these tests.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failed unwrap is a failed test")]
 
@@ -22,7 +22,6 @@ mod isolation;
 mod jdbc_urls;
 mod lifecycle;
 mod load_balancer;
-mod node;
 mod outcomes;
 mod python_frameworks;
 mod replication;
@@ -57,19 +56,20 @@ macro_rules! test_rows {
     };
 }
 
-/// Runs `$claim` in Spring, Go and Python on PostgreSQL.
+/// Runs `$claim` in Spring, Go, Python and TypeScript on PostgreSQL.
 macro_rules! on_postgres {
     ($claim:ident $(: $($further_rows:tt)+)?) => {
         crate::test_rows!($claim:
             spring(SPRING_JDBC, Postgres),
             go(GO_PGX, Postgres),
             python(PYTHON_PSYCOPG, Postgres),
+            typescript(TYPESCRIPT_PG, Postgres),
             $($($further_rows)+)?
         );
     };
 }
 
-/// Runs `$claim` in Spring, Go and Python on both databases.
+/// Runs `$claim` in Spring, Go, Python and TypeScript on both databases.
 macro_rules! in_each_language {
     ($claim:ident $(: $($further_rows:tt)+)?) => {
         crate::test_rows!($claim:
@@ -79,12 +79,14 @@ macro_rules! in_each_language {
             go_on_mysql(GO_SQL, MySql),
             python_on_postgres(PYTHON_PSYCOPG, Postgres),
             python_on_mysql(PYTHON_SQLALCHEMY, MySql),
+            typescript_on_postgres(TYPESCRIPT_PG, Postgres),
+            typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql),
             $($($further_rows)+)?
         );
     };
 }
 
-/// Runs `$claim` with each database library of Spring, Go and Python, on each database that it supports.
+/// Runs `$claim` with each database library of Spring, Go, Python and TypeScript, on each database that it supports.
 macro_rules! in_each_variant {
     ($claim:ident $(: $($further_rows:tt)+)?) => {
         crate::test_rows!($claim:
@@ -114,6 +116,16 @@ macro_rules! in_each_variant {
             python_sqlalchemy_on_postgres(PYTHON_SQLALCHEMY, Postgres),
             python_sqlalchemy_on_mysql(PYTHON_SQLALCHEMY, MySql),
             python_sqlalchemy_async_on_postgres(PYTHON_SQLALCHEMY_ASYNC, Postgres),
+            typescript_pg_on_postgres(TYPESCRIPT_PG, Postgres),
+            typescript_postgresjs_on_postgres(TYPESCRIPT_POSTGRESJS, Postgres),
+            typescript_mysql2_on_mysql(TYPESCRIPT_MYSQL2, MySql),
+            typescript_kysely_on_postgres(TYPESCRIPT_KYSELY, Postgres),
+            typescript_kysely_on_mysql(TYPESCRIPT_KYSELY, MySql),
+            typescript_drizzle_on_postgres(TYPESCRIPT_DRIZZLE, Postgres),
+            typescript_drizzle_postgresjs_on_postgres(TYPESCRIPT_DRIZZLE_POSTGRESJS, Postgres),
+            typescript_drizzle_on_mysql(TYPESCRIPT_DRIZZLE, MySql),
+            typescript_prisma_on_postgres(TYPESCRIPT_PRISMA, Postgres),
+            typescript_prisma_on_mariadb(TYPESCRIPT_PRISMA, MariaDb),
             $($($further_rows)+)?
         );
     };

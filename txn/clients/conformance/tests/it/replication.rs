@@ -17,6 +17,7 @@ test_rows!(new_primary_gets_the_messages_that_its_old_one_committed_alone:
     go_on_mariadb(GO_SQL, MariaDb),
     python_on_mariadb(PYTHON_SQLALCHEMY, MariaDb),
     rust_on_mariadb(RUST, MariaDb),
+    typescript_on_mariadb(TYPESCRIPT_MYSQL2, MariaDb),
 );
 on_postgres!(promoted_standby_gets_the_message_whose_wait_was_cancelled: rust(RUST, Postgres));
 test_rows!(conflict_of_group_replication_uses_no_attempt:
@@ -24,6 +25,7 @@ test_rows!(conflict_of_group_replication_uses_no_attempt:
     go_on_mysql(GO_SQL, MySql),
     python_on_mysql(PYTHON_SQLALCHEMY, MySql),
     rust_on_mysql(RUST, MySql),
+    typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql),
 );
 
 /// Returns a consumer whose handler of the message `0` has stopped inside its transaction.

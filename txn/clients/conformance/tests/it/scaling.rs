@@ -18,6 +18,7 @@ test_rows!(key_keeps_its_order_when_its_broker_is_replaced:
     go(GO_GORM, Postgres),
     python(PYTHON_SQLALCHEMY, Postgres),
     rust(RUST, Postgres),
+    typescript(TYPESCRIPT_PG, Postgres),
 );
 
 async fn key_keeps_its_order_when_its_broker_is_replaced(variant: Variant, kind: DatabaseKind) {

@@ -20,6 +20,8 @@ test_rows!(migration_creates_the_tables_that_service_and_relay_wait_for:
     alembic_on_postgres(PYTHON_SQLALCHEMY, Postgres),
     alembic_on_mysql(PYTHON_SQLALCHEMY, MySql),
     django(PYTHON_DJANGO, Postgres),
+    typescript_on_postgres(TYPESCRIPT_PG, Postgres),
+    typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql),
 );
 
 async fn migration_creates_the_tables_that_service_and_relay_wait_for(variant: Variant, kind: DatabaseKind) {
@@ -27,7 +29,7 @@ async fn migration_creates_the_tables_that_service_and_relay_wait_for(variant: V
     match variant.language {
         "spring" => fs::write(migrations.path().join("V2__checkback.sql"), schema(kind, &[])).unwrap(),
         "go" => fs::write(migrations.path().join("00002_checkback.sql"), schema(kind, &["--goose"])).unwrap(),
-        _ => {} // The Python package contains its migrations.
+        _ => {} // The packages for Python and TypeScript contain their migrations.
     }
     let deployment = Deployment::start(ServiceDatabase::create(kind).await, "").await;
     let mut service = deployment.driver(variant).await;
@@ -82,6 +84,9 @@ test_rows!(helper_reports_committed_messages_without_a_broker:
     go_on_sqlite(GO_SQL, Sqlite),
     python_on_sqlite(PYTHON_SQLALCHEMY, Sqlite),
     python_django_on_sqlite(PYTHON_DJANGO, Sqlite),
+    typescript_on_postgres(TYPESCRIPT_PG, Postgres),
+    typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql),
+    typescript_on_sqlite(TYPESCRIPT_SQLITE, Sqlite),
 );
 
 async fn helper_reports_committed_messages_without_a_broker(variant: Variant, engine: impl Into<Engine>) {

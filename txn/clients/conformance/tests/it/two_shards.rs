@@ -14,6 +14,8 @@ test_rows!(each_message_stays_in_its_shard:
     go_on_mysql(GO_SQL, MySql),
     python_on_postgres(PYTHON_PSYCOPG, Postgres),
     python_on_mysql(PYTHON_SQLALCHEMY, MySql),
+    typescript_on_postgres(TYPESCRIPT_PG, Postgres),
+    typescript_on_mysql(TYPESCRIPT_MYSQL2, MySql),
 );
 
 async fn each_message_stays_in_its_shard(variant: Variant, kind: DatabaseKind) {

@@ -25,7 +25,7 @@ pub(super) enum DatabaseLocation<'u> {
 pub(super) struct LedgerDatabase {
     connection: DatabaseConnection,
     url: String,
-    /// Gives the Java, Go and Python writers a TCP port to an own server's Unix socket. It cuts no connections here.
+    /// Gives the writers in other languages a TCP port to an own server's Unix socket. It cuts no connections here.
     proxy: Option<CuttingProxy>,
     runtime: Runtime,
     server: Option<DatabaseServer>,

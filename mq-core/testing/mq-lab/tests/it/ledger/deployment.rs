@@ -47,7 +47,7 @@ pub(super) enum Fault {
     KillRelay,
     /// All brokers are down for a minute, while the outbox's writers continue.
     BrokerOutage,
-    /// Starts consumers in Java, Go and Python.
+    /// Starts consumers in Java, Go, Python and TypeScript.
     AddDriverConsumers,
     KillDriverConsumer,
     KillSdkConsumer,

@@ -1,4 +1,5 @@
-//! The ledger's writers in Java, Go and Python. They are the drivers of the libraries' tests, and get their bookings from here.
+//! The ledger's writers in Java, Go, Python and TypeScript. They are the drivers of the libraries' tests, and get their
+//! bookings from here.
 
 use std::ops::Range;
 use std::thread::JoinHandle;

@@ -1,5 +1,5 @@
 //! The ledger on Patroni. Writers and consumers share its database, so each failover hits the markers, the outbox and the
-//! inboxes of all four languages. One relay program connects through HAProxy, and the other has a URL with both nodes.
+//! inboxes of all five languages. One relay program connects through HAProxy, and the other has a URL with both nodes.
 
 use std::collections::HashSet;
 use std::slice;

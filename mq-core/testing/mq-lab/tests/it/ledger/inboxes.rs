@@ -1,8 +1,11 @@
-//! The ledger's consumers in Java, Go and Python. They are the drivers of the libraries' tests, and write each entry's id.
+//! The ledger's consumers in Java, Go, Python and TypeScript. They are the drivers of the libraries' tests, and write
+//! each entry's id.
 
 use anyhow::{Result, ensure};
 use mq_testkit::multi_broker::MultiBrokerCluster;
-use mq_testkit::service::{GO_PGX, PYTHON_SQLALCHEMY, SPRING_JDBC, ServiceOptions, ServiceProcess, Variant};
+use mq_testkit::service::{
+    GO_PGX, PYTHON_SQLALCHEMY, SPRING_JDBC, ServiceOptions, ServiceProcess, TYPESCRIPT_PG, Variant,
+};
 
 use super::comparison::{DifferenceCounts, compare};
 use super::database::LedgerDatabase;
@@ -24,7 +27,7 @@ impl DriverConsumer {
             let database = ledger.create_for_driver(variant.language)?;
             Ok(Self { variant, service: consume(variant, cluster, &database)?, database })
         };
-        [SPRING_JDBC, GO_PGX, PYTHON_SQLALCHEMY].into_iter().map(start).collect()
+        [SPRING_JDBC, GO_PGX, PYTHON_SQLALCHEMY, TYPESCRIPT_PG].into_iter().map(start).collect()
     }
 
     /// Kills it while it consumes, and starts it again.

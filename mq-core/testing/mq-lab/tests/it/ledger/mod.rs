@@ -1,7 +1,7 @@
 //! Real services write a ledger and consume it, while processes are killed and routes change. The rows that the writers have
 //! committed decide which effects the consumers must have, and in which order. No broker or library is asked for that.
 //!
-//! Rust writers send half messages. In the long tests, writers in all four languages also publish through the outbox, and
+//! Rust writers send half messages. In the long tests, writers in all five languages also publish through the outbox, and
 //! their transactions may fail only after a fault of their database.
 
 mod comparison;
@@ -48,7 +48,7 @@ mod long {
     /// all brokers, and both route changes.
     fn run_on(kind: DatabaseKind) {
         let kills = [KillWriter, KillRelay, KillSdkConsumer, KillDriver].repeat(3);
-        let round = [kills, vec![KillJavaConsumer, KillMaster(BROKER_A)]].concat();
+        let round = [kills, vec![KillDriver, KillJavaConsumer, KillMaster(BROKER_A)]].concat();
         let (transactions, one_broker, two_brokers) = match CaseSampling::from_env() {
             CaseSampling::Full => {
                 let one_broker = [round.clone(), vec![DatabaseOutage, AddQueues], round.repeat(2)].concat();
@@ -76,8 +76,8 @@ mod long {
 
     #[test]
     #[ignore = "needs PostgreSQL and the services in other languages, and is slow"]
-    fn effects_match_rows_for_default_consumers_in_four_languages() {
-        let kills = [KillDriverConsumer, KillDriverConsumer, KillDriverConsumer, KillSdkConsumer];
+    fn effects_match_rows_for_default_consumers_in_five_languages() {
+        let kills = [KillDriverConsumer, KillDriverConsumer, KillDriverConsumer, KillDriverConsumer, KillSdkConsumer];
         // Restarted processes know the added broker. The outage comes last, because its dead letter would block the drain.
         let faults = [
             &[AddDriverConsumers, KillMaster(BROKER_A), AddQueues, AddBroker(BROKER_B), KillWriter, KillJavaConsumer][..],

@@ -1,4 +1,4 @@
-//! The producer group that publishes through the outbox: a writer in each of the four languages, and two relay programs.
+//! The producer group that publishes through the outbox: a writer in each of the five languages, and two relay programs.
 //! The Rust writer has a third relay in its process. An unsharded database counts as shard 0.
 
 use std::io::Write;
@@ -11,7 +11,9 @@ use mq_protocol::body::TxnListQuery;
 use mq_test_support::TIMEOUT;
 use mq_testkit::multi_broker::MultiBrokerCluster;
 use mq_testkit::relay::RelayProcess;
-use mq_testkit::service::{GO_GORM, PYTHON_SQLALCHEMY, SPRING_JDBC, SPRING_JDBC_SHARDINGSPHERE, Variant};
+use mq_testkit::service::{
+    GO_GORM, PYTHON_SQLALCHEMY, SPRING_JDBC, SPRING_JDBC_SHARDINGSPHERE, TYPESCRIPT_KYSELY, Variant,
+};
 
 use super::database::{LedgerDatabase, wait_for_writer};
 use super::deployment::{ServiceProcess, retry, wait_for_growth};
@@ -22,9 +24,14 @@ use super::topic;
 
 const BROKER_OUTAGE: Duration = Duration::from_secs(60);
 /// Each driver, and the shards that it writes to.
-const UNSHARDED_DRIVERS: [(Variant, Range<u32>); 3] = [(SPRING_JDBC, 0..1), (GO_GORM, 0..1), (PYTHON_SQLALCHEMY, 0..1)];
-const SHARDED_DRIVERS: [(Variant, Range<u32>); 3] =
-    [(SPRING_JDBC_SHARDINGSPHERE, 0..PARTITIONS), (GO_GORM, 0..1), (PYTHON_SQLALCHEMY, 1..2)];
+const UNSHARDED_DRIVERS: [(Variant, Range<u32>); 4] =
+    [(SPRING_JDBC, 0..1), (GO_GORM, 0..1), (PYTHON_SQLALCHEMY, 0..1), (TYPESCRIPT_KYSELY, 0..1)];
+const SHARDED_DRIVERS: [(Variant, Range<u32>); 4] = [
+    (SPRING_JDBC_SHARDINGSPHERE, 0..PARTITIONS),
+    (GO_GORM, 0..1),
+    (PYTHON_SQLALCHEMY, 1..2),
+    (TYPESCRIPT_KYSELY, 1..2),
+];
 
 /// Dropping it kills all its processes.
 pub(super) struct OutboxServices {

@@ -1,5 +1,5 @@
 //! The ledger on four MySQL servers, through the outbox of one producer group. Rust and Spring write to all shards, Spring
-//! through ShardingSphere-JDBC. Go and Python write to one each. Relays and brokers are killed first, and then shard 0.
+//! through ShardingSphere-JDBC. Go, Python and TypeScript write to one each. Relays and brokers are killed first, and then shard 0.
 
 use anyhow::Result;
 use mq_testkit::database::DatabaseKind;
