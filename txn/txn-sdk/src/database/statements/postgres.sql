@@ -311,10 +311,12 @@ WHERE l.holder = excluded.holder OR l.until_ms - (extract(epoch FROM now()) * 10
 UPDATE $schema.checkback_lease SET until_ms = 0 WHERE producer_group = $group AND holder = $holder
 
 -- name: insert_inbox_rows
--- With unnest, the planner would count the rows, and plan each call again. With NOT EXISTS, it might scan the table.
+-- The planner would plan each call again if it saw the array, or took it for the 1,000 rows of generate_subscripts.
+-- With NOT EXISTS, it might scan the table.
 -- A serializable read of the inbox would make unrelated deliveries fail. The text of limit_transaction saves a round trip.
 INSERT INTO $schema.checkback_inbox (subscription_id, created_ms, born_ms, row_key, message_id)
-SELECT $subscription_id[i], $now_ms, $born_ms[i], $row_key[i], $message_id[i] FROM generate_subscripts($row_key, 1) AS i
+SELECT $subscription_id[i], $now_ms, $born_ms[i], new_key, $message_id[i]
+FROM unnest((SELECT $row_key)) WITH ORDINALITY AS new_rows (new_key, i)
 WHERE (current_setting('fsync') = 'on' OR EXISTS (SELECT FROM $schema.checkback_schema WHERE allow_fsync_off))
 AND (SELECT count(*) FROM ($limit_transaction) AS limits) > 0
 AND CASE WHEN $earlier_key[i] IS NULL THEN true
