@@ -131,6 +131,15 @@ impl Drop for PendingDelivery {
     }
 }
 
+/// Ends a consumer's readiness even if its future is dropped.
+struct ConsumingGuard<'c>(&'c AtomicBool);
+
+impl Drop for ConsumingGuard<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+}
+
 impl<M: DeliveryMode, S> Consumer<M, S> {
     /// Consumes until `shutdown` completes, then finishes the messages that are being handled. A new group begins with the
     /// oldest message on the broker, so it misses nothing that was published before its first start.
@@ -213,6 +222,7 @@ impl<M: DeliveryMode, S> Consumer<M, S> {
     ) -> Result<(), ConsumeError> {
         let mut shutdown = pin!(shutdown);
         let mut is_stopping = false;
+        let _guard = ConsumingGuard(&self.counters.is_consuming);
         while !is_stopping {
             draining.store(false, Ordering::Relaxed);
             let client = self.mode.configure(&self.group, self.subscribe(hand_over.clone())?)?;
