@@ -36,8 +36,8 @@ type TxOptions struct {
 
 // DBAdapter is a connection pool of a database library whose transactions have the type T.
 type DBAdapter[T any] interface {
-	// Transact runs body in a new transaction, and commits unless body fails or panics.
-	Transact(ctx context.Context, options TxOptions, body func(T, TxAdapter) error) error
+	// InTransaction runs body in a new transaction, and commits unless body fails or panics.
+	InTransaction(ctx context.Context, options TxOptions, body func(T, TxAdapter) error) error
 	// DiscardIdle closes the pool's idle connections.
 	DiscardIdle()
 }
@@ -78,7 +78,7 @@ type sqlDB[T any] struct {
 	wrap func(context.Context, *sql.Tx) T
 }
 
-func (d sqlDB[T]) Transact(ctx context.Context, options TxOptions, body func(T, TxAdapter) error) error {
+func (d sqlDB[T]) InTransaction(ctx context.Context, options TxOptions, body func(T, TxAdapter) error) error {
 	if options.AfterEnd == "" {
 		return d.transact(ctx, d.db.BeginTx, options, body)
 	}

@@ -44,7 +44,7 @@ type buffer[T any] struct {
 	handledAt time.Time
 }
 
-// job has either a batch to handle, or commits to confirm.
+// job has either a batch to handle, or commits of one shard to confirm.
 type job[T any] struct {
 	batch   batch[T]
 	commits []commit[T]
@@ -117,9 +117,7 @@ func (b *buffer[T]) take() (next job[T], isOpen bool) {
 	for ; ; b.hasWork.Wait() {
 		switch {
 		case b.isConfirmationDue():
-			next.commits, b.unconfirmed = b.unconfirmed, nil
-			b.hasUnconfirmedKey, b.hasUnconfirmedBusyRun = false, false
-			b.confirmAt = time.Now().Add(confirmInterval)
+			next.commits = b.takeCommits()
 		case b.isClosed:
 			return next, false
 		case len(b.queue) > 0:
@@ -141,13 +139,31 @@ func (b *buffer[T]) isConfirmationDue() bool {
 		(b.hasUnconfirmedKey && hasIdleWorker && b.busyWorkers == 0))
 }
 
+// takeCommits takes those of one shard. The others stay due, so a silent shard delays none of them.
+func (b *buffer[T]) takeCommits() (taken []commit[T]) {
+	db := b.unconfirmed[0].batch.database()
+	b.unconfirmed = slices.DeleteFunc(b.unconfirmed, func(c commit[T]) bool {
+		if c.batch.database() == db {
+			taken = append(taken, c)
+		}
+		return c.batch.database() == db
+	})
+	if len(b.unconfirmed) > 0 {
+		b.confirmAt = time.Now()
+		b.hasWork.Signal()
+	} else {
+		b.confirmAt = time.Now().Add(confirmInterval)
+		b.hasUnconfirmedKey, b.hasUnconfirmedBusyRun = false, false
+	}
+	return taken
+}
+
 // takeBatch takes the first message of the queue, and those that can share its transaction.
 func (b *buffer[T]) takeBatch() (taken batch[T]) {
 	first := b.queue[0].tasks[0]
-	matches := func(t *task[T]) bool { return t.database == first.database && t.maxBatchSize == first.maxBatchSize }
 	for index, room := 0, first.maxBatchSize; index < len(b.queue) && room > 0; {
 		r := b.queue[index]
-		for r.taken = 0; r.taken < len(r.tasks) && room > 0 && matches(r.tasks[r.taken]); r.taken++ {
+		for r.taken = 0; r.taken < len(r.tasks) && room > 0 && first.canShareTransaction(r.tasks[r.taken]); r.taken++ {
 			room--
 		}
 		if r.taken == 0 {

@@ -27,9 +27,7 @@ const (
 	receiveBackoff = time.Second
 	// outagePollInterval is how often a consumer without a database looks whether that has returned.
 	outagePollInterval = 100 * time.Millisecond
-	// unstartedReturnDelay is short, because the broker itself holds a message behind the unfinished one of its key.
-	unstartedReturnDelay = 100 * time.Millisecond
-	maxBatchSize         = 32
+	maxBatchSize       = 32
 	// heartbeatInterval keeps the consumer in the broker's list of the group's members.
 	heartbeatInterval = 10 * time.Second
 	// maxInvisibleDuration keeps a receive and a [RetryAfter] within the broker's limit.
@@ -232,7 +230,7 @@ func (c *Consumer[T]) receiveRepeatedly(ctx context.Context, buffer *buffer[T]) 
 		}
 		var tasks []*task[T]
 		for _, message := range messages {
-			tasks = append(tasks, c.newTask(message, buffer.batchSize, renewAt))
+			tasks = append(tasks, newTask[T](message, buffer.batchSize, renewAt))
 		}
 		buffer.add(newRuns(tasks, c.config.Ordered))
 	}
@@ -263,24 +261,6 @@ func (c *Consumer[T]) noteResponse(err error) {
 	} else if isRejection(err) && c.isRejected.CompareAndSwap(false, true) {
 		c.inbox.rejectedConsumers.Add(1)
 	}
-}
-
-func (c *Consumer[T]) newTask(message *wire.Message, batchSize int, renewAt time.Time) *task[T] {
-	t := &task[T]{
-		delivery: newDelivery(message), system: message.GetSystemProperties(), renewAt: renewAt,
-		maxBatchSize: 1, outcome: outcomePostponed, returnDelay: unstartedReturnDelay,
-	}
-	// A retry may come from a member of the group that had other tags.
-	if !selectsTag(c.config.Tags, t.delivery.Tag) {
-		t.defect = fmt.Errorf("the message has the tag %q, but this consumer subscribes to %q: "+
-			"run a consumer of the group with that tag", t.delivery.Tag, c.config.Tags)
-	} else if len(c.inbox.shards) > 0 {
-		t.database, t.row, t.defect = c.inbox.locate(t.delivery)
-	}
-	if t.database != nil {
-		t.maxBatchSize = batchSize
-	}
-	return t
 }
 
 func (c *Consumer[T]) nextRenewal() time.Time { return time.Now().Add(c.config.InvisibleDuration / 3) }

@@ -182,6 +182,44 @@ func TestKeyKeepsItsOrderAcrossShards(t *testing.T) {
 	wantCalls(t, consume(ctx, inbox, config, nil), "a1", "a2", "a3")
 }
 
+func TestBlockedKeyFunctionHoldsUpNoOtherWorker(t *testing.T) {
+	ctx, broker, config := startBroker(t, "1", "2")
+	config.Concurrency = 2
+	handled := make(chan struct{})
+	inbox := checkback.NewInbox(openDatabase(t), checkback.SQLite, checkback.InboxConfig{Group: "points", Key: func(delivery checkback.Delivery) string {
+		if delivery.ID == "1" {
+			select {
+			case <-handled:
+			case <-ctx.Done():
+			}
+		}
+		return delivery.ID
+	}})
+	consumer := must(checkback.NewConsumer(ctx, inbox, config))
+	defer consumer.Close()
+	consumer.Run(ctx, func(_ context.Context, _ *sql.Tx, delivery checkback.Delivery) error {
+		if delivery.ID == "2" {
+			close(handled)
+		}
+		return nil
+	})
+	broker.want(t, "key", map[string]string{"1": acknowledged, "2": acknowledged})
+}
+
+func TestBatchHasOneShard(t *testing.T) {
+	shards := []*checkback.Inbox[*sql.Tx]{openInbox(t), openInbox(t)}
+	inbox := must(checkback.NewShardedInbox(shards, func(message checkback.Message) (int, error) { return int(message.Body[0] % 2), nil }))
+	ctx, _, config := startBroker(t, "1", "2", "3", "4")
+	consumer := must(checkback.NewConsumer(ctx, inbox, config))
+	defer consumer.Close()
+	var calls []string
+	consumer.RunBatches(ctx, func(_ context.Context, _ *sql.Tx, deliveries []checkback.Delivery) error {
+		calls = append(calls, deliveries[0].ID+deliveries[len(deliveries)-1].ID)
+		return nil
+	})
+	wantCalls(t, calls, "13", "24")
+}
+
 func TestBatchIsSplitUntilOneMessageHasTheError(t *testing.T) {
 	ctx, broker, config := startBroker(t, "a1", "a2", "a3", "b1")
 	consumer := must(checkback.NewConsumer(ctx, openInbox(t), config))

@@ -226,7 +226,7 @@ func (d *database[T]) transact(ctx context.Context, options TxOptions, body func
 		tx.schema = *schema
 	}
 	err := callOrAbandon(ctx, &d.abandonedCalls, func() error {
-		return d.pool.Transact(ctx, options, func(user T, adapter TxAdapter) error {
+		return d.pool.InTransaction(ctx, options, func(user T, adapter TxAdapter) error {
 			tx.user = user
 			tx.adapter = adapter
 			return body(tx)
@@ -242,6 +242,9 @@ func (d *database[T]) transact(ctx context.Context, options TxOptions, body func
 		}
 		if isGuardMissing(err) {
 			return errors.Join(errEndedEarly, err)
+		}
+		if errors.Is(err, sql.ErrTxDone) {
+			err = errors.Join(errEndedEarly, err)
 		}
 		return inDoubtError{err}
 	}

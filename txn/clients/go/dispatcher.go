@@ -5,6 +5,7 @@ package checkback
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -44,7 +45,14 @@ func (d *dispatcher[T]) work(ctx context.Context) {
 }
 
 func (d *dispatcher[T]) handle(ctx context.Context, b batch[T], tasks []*task[T]) {
-	db := tasks[0].database
+	for _, t := range tasks {
+		d.locate(t)
+	}
+	if slices.ContainsFunc(tasks, func(t *task[T]) bool { return !t.canShareTransaction(tasks[0]) }) {
+		d.buffer.resume(b)
+		return
+	}
+	db := b.database()
 	if db != nil && !db.isAvailable() {
 		d.postpone(b, ErrDatabaseUnavailable)
 		return
@@ -67,6 +75,17 @@ func (d *dispatcher[T]) handle(ctx context.Context, b batch[T], tasks []*task[T]
 	}
 }
 
+// locate finds a message's shard and row. A worker does that, because the user's functions for them may block.
+func (d *dispatcher[T]) locate(t *task[T]) {
+	// A retry may come from a member of the group that had other tags.
+	if !selectsTag(d.config.Tags, t.delivery.Tag) {
+		t.defect = fmt.Errorf("the message has the tag %q, but this consumer subscribes to %q: "+
+			"run a consumer of the group with that tag", t.delivery.Tag, d.config.Tags)
+	} else if len(d.inbox.shards) > 0 && t.database == nil && t.defect == nil {
+		t.database, t.row, t.defect = d.inbox.locate(t.delivery)
+	}
+}
+
 func (d *dispatcher[T]) call(ctx context.Context, tasks []*task[T]) (result commitResult, err error) {
 	var deliveries []Delivery
 	for _, t := range tasks {
@@ -85,39 +104,30 @@ func (d *dispatcher[T]) call(ctx context.Context, tasks []*task[T]) (result comm
 	}
 }
 
-// confirm confirms the commits of each shard together.
 func (d *dispatcher[T]) confirm(ctx context.Context, commits []commit[T]) {
-	byShard := map[*database[T]][]commit[T]{}
+	var all, confirmed batch[T]
+	var results []commitResult
 	for _, c := range commits {
-		db := c.batch[0].tasks[0].database
-		byShard[db] = append(byShard[db], c)
+		all, results = append(all, c.batch...), append(results, c.result)
 	}
-	for db, commits := range byShard {
-		var all batch[T]
-		var results []commitResult
-		for _, c := range commits {
-			all, results = append(all, c.batch...), append(results, c.result)
-		}
-		keys, err := db.confirm(ctx, rowsOf(all.tasks()), results)
-		if err != nil {
-			d.beginOutage(all, err)
+	keys, err := all.database().confirm(ctx, rowsOf(all.tasks()), results)
+	if err != nil {
+		d.beginOutage(all, err)
+		return
+	}
+	for _, c := range commits {
+		if slices.ContainsFunc(c.batch.tasks(), func(t *task[T]) bool { return !keys[string(t.row.key)] }) {
+			d.retryOrFail(c.batch, inDoubtError{errNotCommitted})
 			continue
 		}
-		var confirmed batch[T]
-		for _, c := range commits {
-			if slices.ContainsFunc(c.batch.tasks(), func(t *task[T]) bool { return !keys[string(t.row.key)] }) {
-				d.retryOrFail(c.batch, inDoubtError{errNotCommitted})
-				continue
-			}
-			if c.result.isDuplicate {
-				c.batch.setOutcome(outcomeDuplicate)
-			} else {
-				c.batch.setOutcome(outcomeHandled)
-			}
-			confirmed = append(confirmed, c.batch...)
+		if c.result.isDuplicate {
+			c.batch.setOutcome(outcomeDuplicate)
+		} else {
+			c.batch.setOutcome(outcomeHandled)
 		}
-		d.finish(confirmed)
+		confirmed = append(confirmed, c.batch...)
 	}
+	d.finish(confirmed)
 }
 
 // finish reports a batch, and lets its runs continue. They wait until now, because a failover may lose an unconfirmed commit.
@@ -181,14 +191,14 @@ func (d *dispatcher[T]) fail(b batch[T], err error) {
 }
 
 func (d *dispatcher[T]) beginOutage(b batch[T], err error) {
-	if b[0].tasks[0].database.outage.record() {
+	if b.database().outage.record() {
 		d.config.Logger.Warn("checkback: consumer waits for the database", "error", err)
 	}
 	d.postpone(b, err)
 }
 
 func (d *dispatcher[T]) postpone(b batch[T], err error) {
-	d.stop(b, outcomePostponed, b[0].tasks[0].database.outage.pause(maxReturnDelay), err)
+	d.stop(b, outcomePostponed, b.database().outage.pause(maxReturnDelay), err)
 }
 
 // stop ends a batch without its effect. The later messages of its runs go back, too.

@@ -8,6 +8,9 @@ import (
 	"checkback.example/checkback/internal/wire"
 )
 
+// unstartedReturnDelay is short, because the broker itself holds a message behind the unfinished one of its key.
+const unstartedReturnDelay = 100 * time.Millisecond
+
 // task is a received message, and what has become of it.
 type task[T any] struct {
 	delivery Delivery
@@ -16,7 +19,7 @@ type task[T any] struct {
 	renewAt time.Time
 	// defect says why the message cannot be handled.
 	defect error
-	// database is nil if the message has a defect, or needs no transaction.
+	// database is nil until a worker has located the message, and if that has a defect or needs no transaction.
 	database *database[T]
 	row      inboxRow
 	// maxBatchSize shrinks when a batch with this message fails.
@@ -24,6 +27,17 @@ type task[T any] struct {
 	outcome      outcome
 	err          error
 	returnDelay  time.Duration
+}
+
+func newTask[T any](message *wire.Message, batchSize int, renewAt time.Time) *task[T] {
+	return &task[T]{
+		delivery: newDelivery(message), system: message.GetSystemProperties(), renewAt: renewAt,
+		maxBatchSize: batchSize, outcome: outcomePostponed, returnDelay: unstartedReturnDelay,
+	}
+}
+
+func (t *task[T]) canShareTransaction(other *task[T]) bool {
+	return t == other || (t.database == other.database && t.maxBatchSize == other.maxBatchSize && t.defect == nil && other.defect == nil)
 }
 
 // run has the unfinished messages of one receive and order key, in their order. A message without a key is a run by itself.
@@ -73,6 +87,8 @@ func (b batch[T]) setOutcome(result outcome) {
 		t.outcome = result
 	}
 }
+
+func (b batch[T]) database() *database[T] { return b[0].tasks[0].database }
 
 // commit is a batch whose transaction has reported success, and is not confirmed yet.
 type commit[T any] struct {

@@ -75,7 +75,7 @@ func (t handlerTx) Commit(ctx context.Context) error {
 	return errors.Join(errors.New("checkback: a handler must not commit: return nil instead"), t.Rollback(ctx))
 }
 
-func (p poolAdapter) Transact(ctx context.Context, options checkback.TxOptions, body func(pgx.Tx, checkback.TxAdapter) error) error {
+func (p poolAdapter) InTransaction(ctx context.Context, options checkback.TxOptions, body func(pgx.Tx, checkback.TxAdapter) error) error {
 	pooled, err := p.pool.Acquire(ctx)
 	if err != nil {
 		return err
@@ -94,7 +94,11 @@ func (p poolAdapter) Transact(ctx context.Context, options checkback.TxOptions, 
 			_ = conn.Close(ctx)
 		}
 	}()
-	return pgx.BeginTxFunc(ctx, conn, txOptions(options), func(tx pgx.Tx) error { return body(handlerTx{tx}, txAdapter{tx}) })
+	err = pgx.BeginTxFunc(ctx, conn, txOptions(options), func(tx pgx.Tx) error { return body(handlerTx{tx}, txAdapter{tx}) })
+	if err == pgx.ErrTxClosed {
+		return sql.ErrTxDone
+	}
+	return err
 }
 
 func (p poolAdapter) DiscardIdle() { p.pool.Reset() }

@@ -146,7 +146,8 @@ class Subscription:
             self._consuming.cancel()
         if self._buffer.held():
             _log.warning("the consumer did not stop in %s s: unacknowledged messages will come again", timeout_s)
-            await self._reporter.return_all()
+            # A silent broker would need a timeout for each few messages. The transport cancels what is left.
+            await asyncio.wait([asyncio.create_task(self._reporter.return_all())], timeout=_CLOSE_MARGIN_S)
 
     async def _send_heartbeats(self, transport: "Transport") -> None:
         while True:

@@ -188,7 +188,7 @@ final class Buffer {
             var run = waiting.next();
             run.taken = 0;
             for (var task : run.tasks) {
-                if (tasks.size() == first.maxBatchSize || task.database != first.database || task.maxBatchSize != first.maxBatchSize) {
+                if (tasks.size() == first.maxBatchSize || !first.canShareTransaction(task)) {
                     break;
                 }
                 tasks.add(task);

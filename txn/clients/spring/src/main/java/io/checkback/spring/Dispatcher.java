@@ -24,6 +24,8 @@ final class Dispatcher {
     private static final int MAX_SUSPECTS = 1024;
 
     private final ConsumerOptions options;
+    /** Empty for all messages. */
+    private final Set<String> tags;
     private final Handler handler;
     private final Buffer buffer;
     /** Takes the tasks that have ended, and must copy their list. */
@@ -36,6 +38,7 @@ final class Dispatcher {
 
     Dispatcher(ConsumerOptions options, Handler handler, Buffer buffer, Consumer<List<Task>> report, Runnable requestFlush) {
         this.options = options;
+        this.tags = options.tagSet();
         this.handler = handler;
         this.buffer = buffer;
         this.report = report;
@@ -68,6 +71,12 @@ final class Dispatcher {
 
     /** Returns false if the watchdog has replaced this thread. */
     private boolean handle(Batch batch) {
+        batch.tasks().forEach(this::locate);
+        if (!batch.tasks().stream().allMatch(batch.tasks().get(0)::canShareTransaction)) {
+            buffer.resume(batch.runs());
+            release(0, Duration.ZERO);
+            return true;
+        }
         var database = batch.database();
         if (database != null && !database.isAvailable()) {
             postpone(batch);
@@ -82,6 +91,25 @@ final class Dispatcher {
             afterCall(batch, result, failure, call.isInDoubt());
             release(batch.tasks().size(), duration);
         }, this::startWorker);
+    }
+
+    /** Finds the row and the database of a message, or its defect. A worker does that, because the application's code may block. */
+    private void locate(Task task) {
+        try {
+            // A retry may come from a member of the group that had other tags.
+            if (!tags.isEmpty() && !tags.contains(task.message.tag())) {
+                throw new CheckbackException("the message has the tag " + task.message.tag() + ", but this consumer subscribes to "
+                        + options.tags() + ": run a consumer of the group with that tag");
+            }
+            if (handler.inbox() != null && task.database == null && task.defect == null) {
+                task.row = handler.inbox().rowOf(options.group(), task.message);
+                task.database = handler.inbox().databaseOf(task.message);
+            }
+        } catch (RuntimeException defect) {
+            task.defect = defect;
+        } catch (Throwable thrown) {
+            task.defect = new CheckbackException("the message's key or shard has thrown " + thrown, thrown);
+        }
     }
 
     private void afterCall(Batch batch, CommitResult result, RuntimeException failure, boolean isInDoubt) {

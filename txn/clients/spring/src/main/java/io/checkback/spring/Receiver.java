@@ -1,7 +1,6 @@
 package io.checkback.spring;
 
 import java.time.Duration;
-import java.util.Set;
 import java.util.concurrent.CountDownLatch;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
@@ -17,8 +16,6 @@ final class Receiver {
     final BrokerHealth health;
     private final CheckbackProperties properties;
     private final ConsumerOptions options;
-    /** Empty for all messages. */
-    private final Set<String> tags;
     private final Handler handler;
     private final BrokerClient broker;
     private final Buffer buffer;
@@ -28,7 +25,6 @@ final class Receiver {
         this.health = new BrokerHealth(properties.broker());
         this.properties = properties;
         this.options = options;
-        this.tags = options.tagSet();
         this.handler = handler;
         this.broker = broker;
         this.buffer = buffer;
@@ -72,32 +68,8 @@ final class Receiver {
         health.recordSuccess();
         for (var task : tasks) {
             task.renewAtNanos = renewAtNanos;
-            locate(task);
+            task.maxBatchSize = options.batchSize();
         }
         buffer.add(Run.divide(tasks, options.ordered()));
-    }
-
-    /** Finds the row and the database of a message, or its defect. The application's expressions run here. */
-    private void locate(Task task) {
-        try {
-            requireSubscribed(task.message.tag());
-            if (handler.inbox() != null) {
-                task.row = handler.inbox().rowOf(options.group(), task.message);
-                task.database = handler.inbox().databaseOf(task.message);
-            }
-            task.maxBatchSize = options.batchSize();
-        } catch (RuntimeException defect) {
-            task.defect = defect;
-        } catch (Throwable thrown) {
-            task.defect = new CheckbackException("the message's key or shard has thrown " + thrown, thrown);
-        }
-    }
-
-    /** A retry may come from a member of the group that had other tags. */
-    private void requireSubscribed(String tag) {
-        if (!tags.isEmpty() && !tags.contains(tag)) {
-            throw new CheckbackException("the message has the tag " + tag + ", but this consumer subscribes to " + options.tags()
-                    + ": run a consumer of the group with that tag");
-        }
     }
 }

@@ -16,7 +16,7 @@ final class Task {
     long renewAtNanos;
     /** Why the message cannot be handled, or null. */
     RuntimeException defect;
-    /** Null if the message has a defect, or needs no transaction. */
+    /** Null until a worker has located the message, and if that has a defect or needs no transaction. */
     InboxDatabase database;
     InboxRow row;
     /** Shrinks when a batch with this message fails. */
@@ -33,6 +33,10 @@ final class Task {
         this.queue = queue;
         this.offset = offset;
         this.receiptHandle = receiptHandle;
+    }
+
+    boolean canShareTransaction(Task other) {
+        return this == other || (database == other.database && maxBatchSize == other.maxBatchSize && defect == null && other.defect == null);
     }
 
     boolean isFinished() {
