@@ -13,7 +13,9 @@ const MAX_HELD = 4096;
 /** After this time a waiting message returns to the broker, where another consumer may be free. */
 const MAX_QUEUE_MS = 1000;
 /** It lets the commits of a busy consumer share a confirmation. */
-const CONFIRM_INTERVAL_MS = 20;
+const CONFIRM_INTERVAL_MS = 50;
+/** The most commits for which a busy run waits, so that its key keeps a share of the workers. */
+export const BUSY_RUN_COMMITS = 16;
 
 /** A batch whose transaction has reported success. */
 export interface Unconfirmed {
@@ -50,6 +52,8 @@ export class MessageBuffer {
   #queue: Run[] = [];
   #busyWorkers = 0;
   #unconfirmed: Unconfirmed[] = [];
+  #hasUnconfirmedKey = false;
+  #hasUnconfirmedBusyRun = false;
   #confirmAt = 0;
 
   constructor(workers: number) {
@@ -87,6 +91,10 @@ export class MessageBuffer {
 
   addCommit(unconfirmed: Unconfirmed): void {
     this.#unconfirmed.push(unconfirmed);
+    for (const run of unconfirmed.batch.runs) {
+      this.#hasUnconfirmedKey ||= run.hasKey;
+      this.#hasUnconfirmedBusyRun ||= run.isBusy;
+    }
   }
 
   /** Returns the job for an idle worker, which ends with `release`. */
@@ -94,6 +102,8 @@ export class MessageBuffer {
     if (this.#busyWorkers === this.#workers) return undefined;
     if (this.#isConfirmationDue(now)) {
       this.#busyWorkers++;
+      this.#hasUnconfirmedKey = false;
+      this.#hasUnconfirmedBusyRun = false;
       this.#confirmAt = now + CONFIRM_INTERVAL_MS;
       return { kind: "confirm", commits: this.#unconfirmed.splice(0) };
     }
@@ -127,12 +137,13 @@ export class MessageBuffer {
     return [...this.#held].filter((task) => task.renewAt <= now);
   }
 
-  /** A commit waits for others only if some are on their way, and no idle worker could continue its key. */
+  /** Commits wait for the interval, unless the next message of a key may wait for them. */
   #isConfirmationDue(now: number): boolean {
     if (this.#unconfirmed.length === 0) return false;
     if (this.isClosed || now >= this.#confirmAt) return true;
-    const isAwaited = ({ batch }: Unconfirmed) => batch.runs.some((run) => run.isBusy);
-    return this.#queue.length === 0 && (this.#busyWorkers === 0 || this.#unconfirmed.some(isAwaited));
+    const isQueueEmpty = this.#queue.length === 0;
+    if (this.#hasUnconfirmedBusyRun) return isQueueEmpty || this.#unconfirmed.length >= BUSY_RUN_COMMITS;
+    return this.#hasUnconfirmedKey && isQueueEmpty && this.#busyWorkers === 0;
   }
 
   /** Takes the first message of the queue, and those that can share its transaction. */

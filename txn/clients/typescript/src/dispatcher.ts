@@ -13,6 +13,11 @@ import { Wakeup } from "./wakeup.js";
 const MAX_RETURN_DELAY_MS = 60_000;
 export const NOT_COMMITTED = "the transaction did not commit, or only a part of it did: a handler must not commit";
 
+interface Finished {
+  readonly batch: Batch;
+  readonly outcome: "handled" | "duplicate";
+}
+
 export class Dispatcher {
   readonly #settings: Settings;
   readonly #buffer: MessageBuffer;
@@ -71,7 +76,7 @@ export class Dispatcher {
     try {
       const commit = await batch.subscription.handle(batch.tasks);
       if (commit) this.#buffer.addCommit({ batch, commit });
-      else this.#finish(batch, { outcome: "handled" });
+      else this.#finish([{ batch, outcome: "handled" }]);
     } catch (error) {
       if (!inbox || !(error instanceof UnavailableError)) return this.#retryOrFail(batch, error);
       if (!error.isRowLocked) this.#beginOutage(inbox, error);
@@ -85,10 +90,12 @@ export class Dispatcher {
       const waiting = all.filter(({ batch }) => batch.inbox === inbox);
       try {
         const confirmed = await inbox.confirm(waiting.map(({ commit }) => commit));
+        const finished: Finished[] = [];
         for (const { batch, commit } of waiting) {
-          if (confirmed.has(commit)) this.#finish(batch, { outcome: commit.isDuplicate ? "duplicate" : "handled" });
+          if (confirmed.has(commit)) finished.push({ batch, outcome: commit.isDuplicate ? "duplicate" : "handled" });
           else this.#retryOrFail(batch, new InDoubtError(new Error(NOT_COMMITTED)));
         }
+        this.#finish(finished);
       } catch (error) {
         this.#beginOutage(inbox, error);
         for (const { batch } of waiting) this.#postpone(inbox, batch, error);
@@ -96,10 +103,11 @@ export class Dispatcher {
     }
   }
 
-  /** Reports a batch, and lets its runs continue. They wait until now, because a failover may lose an unconfirmed commit. */
-  #finish({ tasks, runs }: Batch, ending: Ending): void {
-    for (const task of tasks) task.ending = ending;
-    this.#reporter.add(tasks);
+  /** Reports batches together, and lets their runs continue. They wait until now, because a failover may lose an unconfirmed commit. */
+  #finish(finished: Finished[]): void {
+    for (const { batch, outcome } of finished) for (const task of batch.tasks) task.ending = { outcome };
+    this.#reporter.add(finished.flatMap(({ batch }) => batch.tasks));
+    const runs = finished.flatMap(({ batch }) => batch.runs);
     for (const run of runs) run.tasks.splice(0, run.taken);
     if (runs.some((run) => run.isBusy && run.tasks.length === 0)) this.#reporter.requestFlush();
     this.#buffer.resume(

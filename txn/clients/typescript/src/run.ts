@@ -49,6 +49,8 @@ export interface Run {
   readonly tasks: Task[];
   /** So many of its first tasks are in a batch. */
   taken: number;
+  /** The broker holds its successors back until it is acknowledged. */
+  readonly hasKey: boolean;
   /** It came with several messages, so the broker probably has more of its key. */
   isBusy: boolean;
   queuedAt: number;
@@ -72,7 +74,8 @@ export function toRuns(tasks: Task[], isOrdered: boolean): Run[] {
       run.tasks.push(task);
       run.isBusy = true;
     } else {
-      runs.set(key, { subscription: task.subscription, tasks: [task], taken: 0, isBusy: false, queuedAt: 0 });
+      const hasKey = key !== task;
+      runs.set(key, { subscription: task.subscription, tasks: [task], taken: 0, hasKey, isBusy: false, queuedAt: 0 });
     }
   }
   return [...runs.values()];

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { MessageBuffer } from "../src/buffer.js";
+import { BUSY_RUN_COMMITS, MessageBuffer } from "../src/buffer.js";
 import { Dispatcher } from "../src/dispatcher.js";
 import type { BatchHandler } from "../src/handler.js";
 import { Inbox } from "../src/inbox.js";
@@ -34,7 +34,7 @@ function receive(subscription: Subscription, bodies: string[]) {
   return toRuns(tasks, false);
 }
 
-/** Handles one receive, in which the bodies that end with `!` fail. Returns the effects, and the outcome of each body. */
+/** Handles one receive, in which the bodies that end with `!` fail. Returns the effects, the outcome of each body, and the reports. */
 async function dispatch(t: TestContext, bodies: string[], batchSize: number, before = "") {
   const shop = await openShop(t);
   if (before) await shop.execute(before);
@@ -44,15 +44,66 @@ async function dispatch(t: TestContext, bodies: string[], batchSize: number, bef
   };
   const buffer = new MessageBuffer(4);
   buffer.add(receive(subscribe("PAID", batchSize, handler, [new Inbox(shop.database, 60_000, undefined)]), bodies), 0);
-  const reported: Task[] = [];
+  const reports: Task[][] = [];
   await new Promise<void>((resolve) => {
-    const reporter = { add: (tasks: Task[]) => reported.push(...tasks), requestFlush() {} };
+    const reporter = { add: (tasks: Task[]) => reports.push([...tasks]), requestFlush() {} };
     new Dispatcher(settings, buffer, reporter, () => buffer.isIdle && resolve()).dispatch();
   });
-  const outcomes = reported.map((task) => [task.delivery.id, task.ending?.outcome ?? "unstarted"]);
+  const outcomes = reports.flat().map((task) => [task.delivery.id, task.ending?.outcome ?? "unstarted"]);
   assert.equal(outcomes.length, bodies.length);
-  return { effects: await shop.effects(), outcomes: Object.fromEntries(outcomes) };
+  return { effects: await shop.effects(), outcomes: Object.fromEntries(outcomes), reports };
 }
+
+/** Returns a buffer with two workers and these messages, which has had a confirmation at the time 0. */
+function afterConfirmation(bodies: string[]) {
+  const paid = subscribe("PAID", 1);
+  const buffer = new MessageBuffer(2);
+  buffer.add(receive(paid, ["first", ...bodies]), 0);
+  commitNext(buffer);
+  const job = buffer.take(0);
+  assert(job?.kind === "confirm", "the first commit after a pause must not wait");
+  buffer.release(job, 0, 0);
+  return buffer;
+}
+
+function commitNext(buffer: MessageBuffer) {
+  const job = buffer.take(0);
+  assert(job?.kind === "handle");
+  buffer.addCommit({ batch: job.batch, commit: { rows: [], isDuplicate: false, epoch: undefined } });
+  buffer.release(job, 0, 0);
+}
+
+test("commits without a key share a confirmation after 50 ms", () => {
+  const buffer = afterConfirmation(["1", "2"]);
+  commitNext(buffer);
+  commitNext(buffer);
+  assert.deepEqual([buffer.take(49), buffer.nextJobAt], [undefined, 50]);
+  const job = buffer.take(50);
+  assert.equal(job?.kind === "confirm" && job.commits.length, 2);
+});
+
+const busyKeyAndBacklog = ["a-1", "a-2", ...Array.from({ length: 99 }, (_, index) => String(index))];
+for (const [name, bodies, busyWorkers, commits, isEarly] of [
+  ["no key", ["1"], 0, 1, false],
+  ["a key", ["a-1"], 0, 1, true],
+  ["a key before a backlog", ["a-1", "1"], 0, 1, false],
+  ["a key beside a busy worker", ["1", "a-1"], 1, 1, false],
+  ["a busy key beside a busy worker", ["1", "a-1", "a-2"], 1, 1, true],
+  ["a busy key before a backlog", busyKeyAndBacklog, 0, BUSY_RUN_COMMITS - 1, false],
+  ["a busy key behind enough commits", busyKeyAndBacklog, 0, BUSY_RUN_COMMITS, true],
+] as const) {
+  test(`a commit with ${name} ${isEarly ? "is confirmed early" : "waits for the interval"}`, () => {
+    const buffer = afterConfirmation([...bodies]);
+    for (let count = 0; count < busyWorkers; count++) buffer.take(0);
+    for (let count = 0; count < commits; count++) commitNext(buffer);
+    assert.equal(buffer.take(0)?.kind === "confirm", isEarly);
+  });
+}
+
+test("the commits of a confirmation share a report", async (t) => {
+  const { reports } = await dispatch(t, ["1", "2", "3", "4", "5", "6", "7", "8"], 1);
+  assert(reports.some((tasks) => tasks.length > 1));
+});
 
 test("a topic's room counts only the workers that are busy with it", () => {
   const [slow, quick] = [subscribe("SLOW", 1), subscribe("QUICK", 1)];
