@@ -5,6 +5,7 @@ root := $(abspath ../../..)
 output := $(root)/target/contract-typescript
 tarballs := $(root)/target/libraries/typescript
 driver := $(root)/txn/clients/conformance/drivers/typescript
+benchmark := $(root)/mq-core/testing/mq-benchmarks/programs/typescript
 installed := node_modules/.installed
 embedded := $(shell find $(addprefix $(root)/,txn/txn-sdk/statements txn/txn-sdk/migrations mq-core/common/mq-grpc-api/proto) -type f)
 prisma_clients := $(foreach provider,postgresql mysql sqlite,$(driver)/generated/$(provider)/client.ts)
@@ -45,9 +46,10 @@ build/built: $(shell find src test example $(driver) -name '*.ts' -not -path '*/
 	npx tsc --project test
 	@touch $@
 
+# The benchmark's types are checked when it is built, because they need its peers.
 lint: build/built
 	$(MAKE) -C $(root) node_modules/.package-lock.json
-	cd $(root) && npx biome ci --error-on-warnings $(CURDIR) $(driver)
+	cd $(root) && npx biome ci --error-on-warnings $(CURDIR) $(driver) $(benchmark)
 
 test: build/built
 	node --test --test-reporter=dot build/test/*.test.js

@@ -1,5 +1,5 @@
 # Builds the programs in other languages that a benchmark runs, below the repository's target/. Each target is a benchmark's name.
-# `orders-go`, `orders-python` and `orders-spring` build one language of `orders`.
+# `orders-go`, `orders-python`, `orders-spring` and `orders-typescript` build one language of `orders`.
 
 root := ../../../..
 target := $(root)/target
@@ -9,7 +9,7 @@ clients := $(root)/mq-core/testing/mq-compatibility/clients
 libraries := $(root)/txn/clients
 orders := $(abspath $(target))/bench-orders
 
-.PHONY: apache cluster languages multi-broker orders orders-go orders-python orders-spring txn starter
+.PHONY: apache cluster languages multi-broker orders orders-go orders-python orders-spring orders-typescript txn starter
 
 apache:
 	$(MAKE) -C $(clients) apache
@@ -18,7 +18,7 @@ cluster: apache
 languages: apache $(target)/bench-spring/bench-spring.jar
 	$(MAKE) -C $(libraries)/python driver
 multi-broker: apache
-orders: orders-go orders-python orders-spring
+orders: orders-go orders-python orders-spring orders-typescript
 txn: apache $(target)/bench-txn/bench-txn.jar
 
 # `make lint` only checks this program's format, because vet would compile River.
@@ -35,6 +35,20 @@ orders-spring: $(target)/bench-spring/bench-spring.jar
 	mkdir -p $(orders)
 	printf '#!/bin/sh\nexec java -Xms512m -Xmx512m -cp "%s" orders.Orders "$$@"\n' '$(abspath $<)' >$(orders)/spring
 	chmod +x $(orders)/spring
+
+orders-typescript: typescript/node_modules/.package-lock.json
+	$(MAKE) -C $(libraries)/typescript build/built
+	cd typescript && npx tsc
+	mkdir -p $(orders)
+	printf '#!/bin/sh\nexec node "%s" "$$@"\n' '$(abspath typescript/target/main.js)' >$(orders)/typescript
+	chmod +x $(orders)/typescript
+
+# The library is only linked, so that this lock file does not repeat its dependencies.
+typescript/node_modules/.package-lock.json: typescript/package-lock.json
+	@$(require) npm
+	cd typescript && npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
+	ln -s $(abspath $(libraries))/typescript typescript/node_modules/checkback
+	@touch $@
 
 $(orders)/venv/installed: python/requirements.txt
 	@$(require) python3-venv

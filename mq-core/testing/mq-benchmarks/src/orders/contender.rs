@@ -13,6 +13,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 use mq_bench::statistics::{maximum, median, percentile};
 use mq_bench::usage;
 use mq_test_support::{ChunkAction, ChunkSource, Proxy, Upstream};
@@ -63,7 +64,7 @@ impl OrdersContender {
 
         let mut command = Command::new(program);
         command.args([
-            format!("--way={way:?}").to_lowercase(),
+            format!("--way={}", way.to_possible_value().context("the way has no name")?.get_name()),
             format!("--database={url}"),
             format!("--writers={}", options.writers),
             format!("--workers={}", options.workers),
@@ -71,7 +72,7 @@ impl OrdersContender {
             format!("--keys={}", options.keys),
         ]);
         let mut checkback = None;
-        if way != Way::Peer {
+        if !way.is_peer() {
             let mut broker = CheckbackServer::new(directory.path(), "SYNC_FLUSH")?;
             broker.start()?;
             let name_server = broker.name_server().to_string();

@@ -18,7 +18,7 @@ pub(crate) struct OrdersBenchOptions {
     #[arg(long, value_name = "LANGUAGE")]
     only: Option<Language>,
     /// The ways that run. `--ways plain,batches` leaves out the peers.
-    #[arg(long, value_delimiter = ',', default_values = ["peer", "plain", "threads", "batches"])]
+    #[arg(long, value_delimiter = ',', default_values = ["peer", "second-peer", "plain", "threads", "idle-topic", "batches"])]
     ways: Vec<Way>,
     /// What is measured.
     #[arg(long, value_delimiter = ',', default_values = ["live", "backlog", "latency"])]
@@ -26,7 +26,7 @@ pub(crate) struct OrdersBenchOptions {
     /// Runs of each case. The table has their medians, and the median of each round's ratio.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=1_000))]
     runs: u16,
-    /// Orders of each run at full load. The default is 20,000 for Go, 4,000 for Python and 10,000 for Spring.
+    /// Orders of each run at full load. The default is 20,000 for Go, 4,000 for Python and 10,000 for the others.
     #[arg(long, value_parser = value_parser!(u32).range(100..=10_000_000))]
     count: Option<u32>,
     /// Orders a second when latency is measured.
@@ -63,23 +63,23 @@ enum Language {
     Go,
     Python,
     Spring,
+    Typescript,
 }
 
 impl Language {
-    fn peer(self) -> Option<&'static str> {
-        match self {
-            Self::Go => Some("River"),
-            Self::Python => Some("Procrastinate"),
-            Self::Spring => None,
-        }
-    }
-
     /// Returns `None` if the language lacks this way.
     fn label(self, way: Way) -> Option<&'static str> {
         match way {
-            Way::Peer => self.peer(),
+            Way::Peer => match self {
+                Self::Go => Some("River"),
+                Self::Python => Some("Procrastinate"),
+                Self::Spring => None,
+                Self::Typescript => Some("pg-boss"),
+            },
+            Way::SecondPeer => (self == Self::Typescript).then_some("Graphile Worker"),
             Way::Plain => Some("plain handlers"),
             Way::Threads => (self == Self::Python).then_some("plain handlers in threads"),
+            Way::IdleTopic => (self == Self::Typescript).then_some("plain handlers beside an idle topic"),
             Way::Batches => Some("batch handlers"),
         }
     }
@@ -88,13 +88,17 @@ impl Language {
         match self {
             Self::Go => 20_000,
             Self::Python => 4_000,
-            Self::Spring => 10_000,
+            Self::Spring | Self::Typescript => 10_000,
         }
     }
 
-    /// The warm-up opens the connections and prepares the statements. A JVM also has to compile.
+    /// The warm-up opens the connections and prepares the statements. A JVM and V8 also have to compile.
     fn warmup_count(self, count: u32) -> u32 {
-        if self == Self::Spring { 2 * count } else { count / 4 }
+        match self {
+            Self::Go | Self::Python => count / 4,
+            Self::Spring => 2 * count,
+            Self::Typescript => count,
+        }
     }
 }
 
@@ -102,12 +106,22 @@ impl Language {
 enum Way {
     /// The language's job queue, which needs no broker.
     Peer,
+    /// Another such queue.
+    SecondPeer,
     /// Checkback, with a transaction for each message. Python uses asyncio.
     Plain,
     /// Like `plain`, with Python's consumer for threads.
     Threads,
+    /// Like `plain`, in a consumer that has a second topic without messages.
+    IdleTopic,
     /// Checkback, with a transaction for each batch.
     Batches,
+}
+
+impl Way {
+    fn is_peer(self) -> bool {
+        matches!(self, Self::Peer | Self::SecondPeer)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -158,7 +172,7 @@ async fn measure_language(language: Language, options: &OrdersBenchOptions) -> R
         Box::pin(contender.run(Workload::Live, language.warmup_count(full_count), 0)).await.context(label)?;
         contenders.push((way, label, contender));
     }
-    let peer = contenders.iter().position(|(way, ..)| *way == Way::Peer);
+    let peers = Vec::from_iter((0..contenders.len()).filter(|turn| contenders[*turn].0.is_peer()));
 
     let mut rows = Vec::new();
     for &workload in &options.measure {
@@ -179,10 +193,13 @@ async fn measure_language(language: Language, options: &OrdersBenchOptions) -> R
                 samples[turn].record(*metric, value);
             }
         }
-        for (turn, (way, label, _)) in contenders.iter().enumerate() {
-            // The peer is the reference in the rows of the other ways.
-            if *way != Way::Peer || contenders.len() == 1 {
-                let reference = peer.filter(|peer| *peer != turn).map(|peer| (contenders[peer].1, &samples[peer]));
+        // The best peer is the reference in the rows of all other ways.
+        let value = |turn: usize| samples[turn].median(workload.metrics()[0]);
+        let cost = |turn: usize| if workload == Workload::Latency { value(turn) } else { -value(turn) };
+        let best = peers.iter().copied().min_by(|one, other| cost(*one).total_cmp(&cost(*other)));
+        for (turn, (_, label, _)) in contenders.iter().enumerate() {
+            if best != Some(turn) || contenders.len() == 1 {
+                let reference = best.filter(|peer| *peer != turn).map(|peer| (contenders[peer].1, &samples[peer]));
                 rows.extend(case_rows(&format!("{language:?}, {label}, {load}"), workload, &samples[turn], reference));
             }
         }
