@@ -32,6 +32,8 @@ export interface Database<Tx, IsSynchronous extends boolean = false> {
   readonly isSynchronous?: IsSynchronous;
   /** `transaction` runs the guard's statements itself, to save round trips. */
   readonly sendsGuard?: boolean;
+  /** A `Tx` still runs statements after its transaction, so a handler gets a view of it that ends with the handler. */
+  readonly outlivesTransaction?: boolean;
   /** Closes the connection of an open transaction at once. Without it, the inbox asks the server to do that. */
   disconnect?(tx: Tx): void;
   /** Closes the pool's idle connections, which may lead to a server that is silent or no longer the primary. */

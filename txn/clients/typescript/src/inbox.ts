@@ -13,6 +13,7 @@ import {
 } from "./errors.js";
 import { callHandler, type Effect, GRACE_MS, TimeoutError } from "./handler.js";
 import type { InboxRow } from "./inbox-row.js";
+import { lend } from "./loan.js";
 import { Outage } from "./outage.js";
 import { Statements } from "./statements.js";
 import { Transaction } from "./transaction.js";
@@ -163,7 +164,8 @@ export class Inbox<Tx> {
     transaction.setDeadline(this.#timeoutMs + GRACE_MS);
     transaction.suspect = "message";
     try {
-      await callHandler(effect, tx, this.#timeoutMs);
+      const call = (view: Tx) => callHandler(effect, view, this.#timeoutMs);
+      await (this.#database.outlivesTransaction ? lend(tx, call) : call(tx));
       transaction.suspect = "unknown";
       // PostgreSQL's `release` belongs to the guard.
       if (this.#database.dialect !== "postgres" && (await transaction.execute("release", values)) < rows.length) {

@@ -44,6 +44,7 @@ export function fromDrizzle<Tx extends Executor>(db: Drizzle<Tx>, dialect: "post
 
   return {
     dialect,
+    outlivesTransaction: true,
     isTransaction: (tx) => "rollback" in tx,
     execute: async (tx, text, values) => (await run(tx, text, values)).count ?? 0,
     query: async (tx, text, values) => (await run(tx, text, values)).rows,

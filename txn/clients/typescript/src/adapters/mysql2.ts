@@ -21,6 +21,7 @@ export function fromMysql2(pool: Pool): Database<Connection> {
   }
   return {
     dialect: "mysql",
+    outlivesTransaction: true,
     isTransaction: (connection) => !("getConnection" in connection),
     execute: async (connection, sql, values) => (await run<ResultSetHeader>(connection, sql, values)).affectedRows,
     query: (connection, sql, values) => run<RowDataPacket[]>(connection, sql, values),
