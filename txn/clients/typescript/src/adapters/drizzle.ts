@@ -18,6 +18,29 @@ interface Drizzle<Tx> {
 type Result =
   { rows: Row[]; rowCount: number | null } | (Row[] & { count: number | null }) | [Row[] & { affectedRows: number }];
 
+interface PgClient {
+  on(event: string, listener: () => void): unknown;
+  release(destroy: boolean): void;
+}
+
+const watched = new WeakSet<object>();
+
+/** Drizzle does not release a client of pg whose BEGIN has failed, so each such failure would shrink the pool for good. */
+function releaseWhenClosed(client: PgClient): void {
+  if (watched.has(client)) return;
+  watched.add(client);
+  client.on("end", () => {
+    const { release } = client;
+    // Its holder may still release it, and pg throws at a second release.
+    client.release = () => {};
+    try {
+      release(true);
+    } catch {
+      // Nobody held it.
+    }
+  });
+}
+
 /** `db` must have a pool, because the transactions of a single connection would overlap. */
 export function fromDrizzle<Tx extends Executor>(db: Drizzle<Tx>, dialect: "postgres" | "mysql"): Database<Tx> {
   if (dialect !== "postgres" && dialect !== "mysql") {
@@ -28,7 +51,11 @@ export function fromDrizzle<Tx extends Executor>(db: Drizzle<Tx>, dialect: "post
     throw new TypeError("Drizzle must run on a pool of pg, postgres.js or mysql2");
   }
   const pgPool = "idleCount" in client ? (client as PgPool) : undefined;
-  if (pgPool) surviveLostConnections(pgPool);
+  if (pgPool && !watched.has(pgPool)) {
+    watched.add(pgPool);
+    surviveLostConnections(pgPool);
+    pgPool.on("acquire", releaseWhenClosed);
+  }
 
   async function run(tx: Tx, text: string, values: Value[]): Promise<{ rows: Row[]; count: number | null }> {
     const parts = values.length > 0 ? text.split(dialect === "postgres" ? /\$\d+/ : "?") : [text];
