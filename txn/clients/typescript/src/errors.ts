@@ -4,8 +4,8 @@ import { inspect } from "node:util";
 
 /** It also ends a cycle of causes. */
 const MAX_CAUSES = 16;
-/** Drizzle's message has the whole query, and would leave no room for its cause. */
-const MAX_WRAPPER_LENGTH = 300;
+/** A long wrapper would leave no room for its cause. Both ends stay, because Prisma's reason follows an excerpt of the code. */
+const WRAPPER_END_LENGTH = 150;
 
 interface Cause {
   name?: unknown;
@@ -18,6 +18,8 @@ interface Cause {
   /** Prisma keeps the driver's error in these two. */
   meta?: { driverAdapterError?: unknown };
   originalCode?: unknown;
+  /** Drizzle's message ends with the values of its query, which may be secret. */
+  params?: unknown;
 }
 
 /** Returns `error` and its causes, outermost first. */
@@ -34,14 +36,20 @@ export function causesOf(error: unknown): Cause[] {
 /** Returns the types and messages of `error` and its causes. */
 export function describeError(error: unknown): string {
   if (!(error instanceof Error)) return inspect(error, { breakLength: Infinity });
-  const texts = causesOf(error).map(({ name = "Error", message, code }) => {
-    const text = String(message || (code ?? "")).trim();
+  const texts = causesOf(error).map(({ name = "Error", message, code, params }) => {
+    const whole = String(message || (code ?? ""));
+    const text = (params ? whole.replace(/\nparams: .*/s, "") : whole).trim();
     return /^error$/i.test(String(name)) ? text : `${name}: ${text}`;
   });
   return texts
     .filter(Boolean)
-    .map((text, index, all) => (index < all.length - 1 ? text.slice(0, MAX_WRAPPER_LENGTH) : text))
+    .map((text, index, all) => (index < all.length - 1 ? shorten(text) : text))
     .join(": ");
+}
+
+function shorten(text: string): string {
+  if (text.length <= 2 * WRAPPER_END_LENGTH) return text;
+  return `${text.slice(0, WRAPPER_END_LENGTH)} … ${text.slice(-WRAPPER_END_LENGTH)}`;
 }
 
 function hasCode(error: unknown, ...codes: string[]): boolean {

@@ -4,6 +4,7 @@ import { test } from "node:test";
 import { inspect } from "node:util";
 import { Consumer, type ConsumerOptions, topic } from "checkback";
 import { deliver } from "checkback/testing";
+import { DrizzleQueryError } from "drizzle-orm";
 import { z } from "zod";
 import { resolveBroker } from "../src/broker.js";
 import { describeError, isConflict } from "../src/errors.js";
@@ -100,6 +101,16 @@ for (const [name, error, outcome, delayMs] of [
 test("a long query leaves room for its cause in the broker's 1,024 bytes", () => {
   const error = new Error("x".repeat(5000), { cause: new TypeError("the reason") });
   assert.match(describeError(error).slice(0, 1024), /: TypeError: the reason$/);
+});
+
+test("the reason at the end of a long wrapper stays", () => {
+  const error = new Error(`${"code ".repeat(100)}Unique constraint failed`, { cause: new Error("driver") });
+  assert.match(describeError(error), /Unique constraint failed: driver$/);
+});
+
+test("the values of Drizzle's query are left out", () => {
+  const error = new DrizzleQueryError("insert into users values ($1)", ["hunter2"], new Error("duplicate key"));
+  assert.doesNotMatch(describeError(error), /hunter2/);
 });
 
 test("a cycle of causes ends", () => {
