@@ -91,11 +91,11 @@ export class Reporter {
         ending.error,
       );
     }
-    try {
-      this.#settings.onDelivery?.(toMessage(delivery, delivery.body), ending.outcome, ending.error);
-    } catch (error) {
-      this.#settings.log("error", "onDelivery failed", error);
-    }
+    const { onDelivery } = this.#settings;
+    if (!onDelivery) return;
+    // The callback may be asynchronous, and its rejection must not end the process.
+    const call = async () => onDelivery(toMessage(delivery, delivery.body), ending.outcome, ending.error);
+    call().catch((error) => this.#settings.log("error", "onDelivery failed", error));
   }
 
   async #acknowledge(tasks: Task[]): Promise<void> {

@@ -66,8 +66,12 @@ export class Settings {
   }
 
   log(level: keyof Logger, event: string, error: unknown): void {
-    // Only a handler's error has a stack that helps.
-    const frames = level === "error" && error instanceof Error ? (error.stack?.match(/\n +at .*/g) ?? []) : [];
-    this.#logger[level](`checkback: ${event} (group ${this.group}): ${describeError(error)}${frames.join("")}`);
+    try {
+      // Only a handler's error has a stack that helps.
+      const frames = level === "error" && error instanceof Error ? (error.stack?.match(/\n +at .*/g) ?? []) : [];
+      this.#logger[level](`checkback: ${event} (group ${this.group}): ${describeError(error)}${frames.join("")}`);
+    } catch {
+      // A logger that throws, as after its stream has closed, must not end the loop that has called it.
+    }
   }
 }
