@@ -29,6 +29,7 @@ export function fromPg(pool: Pool, { prepare = true }: { prepare?: boolean } = {
   return {
     dialect: "postgres",
     sendsGuard: true,
+    outlivesTransaction: true,
     // Older releases of pg cannot tell whether BEGIN has run.
     isTransaction: (client) => !("idleCount" in client) && client.getTransactionStatus?.() !== "I",
     execute: async (client, sql, values) => (await run(client, sql, values)).rowCount ?? 0,
