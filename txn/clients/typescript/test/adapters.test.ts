@@ -67,6 +67,27 @@ for (const variant of ["better-sqlite3", "kysely", "drizzle", "prisma"]) {
   });
 }
 
+for (const variant of ["better-sqlite3", "drizzle"]) {
+  test(`with ${variant}, a failed handler cannot write or publish in the transaction of its retry`, async (t) => {
+    const { database, addEffect, effects } = await openShop(t, variant);
+    const publisher = new Publisher(database);
+    let failed: unknown;
+    const consumer = new Consumer({ group: "g", database }).on(Paid, async ({ attempt }, { tx }) => {
+      await addEffect(tx, attempt);
+      await publisher.publish(tx, Paid, attempt);
+      if (attempt === 1) {
+        failed = tx;
+        throw new Error("declined");
+      }
+      await assert.rejects(addEffect(failed, 1), /the handler has ended/);
+      assert.throws(() => publisher.publish(failed, Paid, 1), /the handler has ended/);
+    });
+    await assert.rejects(deliver(consumer, Paid, 7), /declined/);
+    await deliver(consumer, Paid, 7, { attempt: 2 });
+    assert.deepEqual([await effects(), await published(database, Paid)], [["2"], [{ body: 2 }]]);
+  });
+}
+
 test("Drizzle's synchronous transaction rolls back if publish throws", async () => {
   const db = drizzle(new Sqlite(":memory:"));
   const database = fromDrizzleSqlite(db, (client) => drizzle(client));

@@ -4,12 +4,15 @@ import { resolve } from "node:path";
 import { setImmediate } from "node:timers/promises";
 import Sqlite from "better-sqlite3";
 import type { Database, Row } from "../database.js";
+import { originalOf } from "../loan.js";
 
 /** The last transaction on each file. They take turns, because one that waited for SQLite's lock would block the event loop. */
 const lastTransactions = new Map<string, Promise<unknown>>();
 const statements = new WeakMap<Sqlite.Database, Map<string, Sqlite.Statement>>();
 
-function prepare(connection: Sqlite.Database, sql: string): Sqlite.Statement {
+function prepare(tx: Sqlite.Database, sql: string): Sqlite.Statement {
+  // Each handler has another view of the connection, and a cached statement would outlive that view.
+  const connection = originalOf(tx);
   const prepared = statements.get(connection) ?? new Map<string, Sqlite.Statement>();
   const statement = prepared.get(sql) ?? connection.prepare(sql);
   statements.set(connection, prepared.set(sql, statement));
@@ -52,6 +55,7 @@ export function fromBetterSqlite3(db: Sqlite.Database, options: SqliteOptions = 
   return {
     dialect: "sqlite",
     isSynchronous: true,
+    outlivesTransaction: true,
     isTransaction: (connection) => connection.inTransaction,
     execute: (connection, sql, values) => prepare(connection, sql).run(values).changes,
     query: (connection, sql, values) => prepare(connection, sql).all(values) as Row[],

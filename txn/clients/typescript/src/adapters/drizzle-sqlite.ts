@@ -2,6 +2,7 @@
 
 import type Sqlite from "better-sqlite3";
 import type { Database } from "../database.js";
+import { originalOf } from "../loan.js";
 import { fromBetterSqlite3, type SqliteOptions } from "./better-sqlite3.js";
 
 /** Handlers have a connection of their own, so `wrap` must give it Drizzle, as in `(client) => drizzle(client, { schema })`. */
@@ -13,10 +14,11 @@ export function fromDrizzleSqlite<Db extends { $client: Sqlite.Database }>(
   const sqlite = fromBetterSqlite3(db.$client, options);
   const wrappers = new WeakMap<Sqlite.Database, Db>();
   // The argument of the callback of `db.transaction` has no client of its own.
-  const clientOf = (tx: object) => (tx as Partial<Db>).$client ?? db.$client;
+  const clientOf = (tx: object) => (originalOf(tx) as Partial<Db>).$client ?? db.$client;
   return {
     dialect: "sqlite",
     isSynchronous: true,
+    outlivesTransaction: true,
     isTransaction: (tx) => clientOf(tx).inTransaction,
     execute: (tx, sql, values) => sqlite.execute(clientOf(tx), sql, values),
     query: (tx, sql, values) => sqlite.query(clientOf(tx), sql, values),
