@@ -31,7 +31,7 @@ sdk_examples := (package(txn-sdk) & test(/^examples::smoke::|^crash_test::.*(pas
 # A release's driver knows only the commands of its time, so these cases must need no later ones.
 contract_cases := every_case_has_its_outcome|repeated_delivery_changes_the_database_once
 contract_variants := spring_jdbc|go_sql|python_sqlalchemy
-contract := (package(conformance) & test(/^examples::.*::(spring|go|python)|::($(contract_cases))::($(contract_variants))_on_/))
+contract := (package(conformance) & test(/^node::|^examples::.*::(spring|go|python)|::($(contract_cases))::($(contract_variants))_on_/))
 
 test: packages git $(addprefix programs-,$(versions)) $(addprefix libraries-,$(versions)) $(addprefix servers-,$(versions))
 
@@ -50,9 +50,11 @@ programs-%: $(output)/%/Cargo.toml dist always
 	$(call build,go python spring rust,$(<D),$(root),$(output)/$@)
 	$(call run,$(output)/$@,$(call first_programs,go|python|spring|rust) + $(sdk_examples))
 
+# The programs for Node.js of 0.1.0 use no library of ours, so only the broker and the tables can break them.
 libraries-%: $(output)/%/Cargo.toml always
 	for language in go python spring; do $(MAKE) -C $(<D)/txn/clients/$$language example driver; done
 	for language in go python; do $(MAKE) -C $(<D)/txn/clients/$$language dist; done
+	$(MAKE) -C $(<D)/txn/clients/node example
 	$(call build,go python rust,$(<D),$(<D),$(<D)/target)
 	$(call run,$(<D)/target,$(call first_programs,go|python|rust) + $(sdk_examples) + $(contract))
 

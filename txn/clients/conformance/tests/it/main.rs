@@ -22,6 +22,7 @@ mod isolation;
 mod jdbc_urls;
 mod lifecycle;
 mod load_balancer;
+mod node;
 mod outcomes;
 mod python_frameworks;
 mod replication;
