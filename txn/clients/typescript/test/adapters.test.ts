@@ -6,7 +6,7 @@ import Sqlite from "better-sqlite3";
 import { Consumer, Publisher, topic } from "checkback";
 import { fromDrizzleSqlite } from "checkback/drizzle-sqlite";
 import { deliver, migrate, published } from "checkback/testing";
-import { drizzle } from "drizzle-orm/better-sqlite3";
+import { type BetterSQLite3Database, drizzle } from "drizzle-orm/better-sqlite3";
 import { z } from "zod";
 import { openShop } from "./support.js";
 
@@ -100,4 +100,24 @@ test("Drizzle's synchronous transaction rolls back if publish throws", async () 
   publishAll(1);
   assert.throws(() => publishAll(2, Number.NaN), /fails its schema/);
   assert.deepEqual(await published(database, Paid), [{ body: 1 }]);
+});
+
+test("a handler publishes in a nested transaction of Drizzle", async (t) => {
+  const { database } = await openShop(t, "drizzle");
+  const publisher = new Publisher(database);
+  const consumer = new Consumer({ group: "g", database }).on(Paid, ({ body }, { tx }) =>
+    (tx as BetterSQLite3Database).transaction((nested) => publisher.publish(nested, Paid, body)),
+  );
+  await deliver(consumer, Paid, 7);
+  assert.deepEqual(await published(database, Paid), [{ body: 7 }]);
+});
+
+test("another transaction of Drizzle does not publish in that of a running handler", async (t) => {
+  const { database, pool } = await openShop(t, "drizzle");
+  const db = pool as BetterSQLite3Database;
+  db.run("PRAGMA busy_timeout = 0");
+  const consumer = new Consumer({ group: "g", database }).on(Paid, () =>
+    db.transaction((other) => new Publisher(database).publish(other, Paid, 1)),
+  );
+  await assert.rejects(deliver(consumer, Paid, 7), /database is locked/);
 });

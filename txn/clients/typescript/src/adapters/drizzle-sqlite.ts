@@ -13,8 +13,10 @@ export function fromDrizzleSqlite<Db extends { $client: Sqlite.Database }>(
 ): Database<Omit<Db, "$client">, true> {
   const sqlite = fromBetterSqlite3(db.$client, options);
   const wrappers = new WeakMap<Sqlite.Database, Db>();
-  // The argument of the callback of `db.transaction` has no client of its own.
-  const clientOf = (tx: object) => (originalOf(tx) as Partial<Db>).$client ?? db.$client;
+  let handlerClient: Sqlite.Database | undefined;
+  // The argument of a `transaction` callback has no client of its own. `db` comes first, because it may run while a handler waits.
+  const openClient = () => (handlerClient && !db.$client.inTransaction ? handlerClient : db.$client);
+  const clientOf = (tx: object) => (originalOf(tx) as Partial<Db>).$client ?? openClient();
   return {
     dialect: "sqlite",
     isSynchronous: true,
@@ -26,7 +28,10 @@ export function fromDrizzleSqlite<Db extends { $client: Sqlite.Database }>(
       sqlite.transaction((client) => {
         const wrapper = wrappers.get(client) ?? wrap(client);
         wrappers.set(client, wrapper);
-        return body(wrapper);
+        handlerClient = client;
+        return body(wrapper).finally(() => {
+          handlerClient = undefined;
+        });
       }),
     disconnect: (tx) => sqlite.disconnect?.(clientOf(tx)),
   };
