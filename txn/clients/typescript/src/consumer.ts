@@ -120,13 +120,13 @@ export class Consumer<Tx = undefined> {
   async #run(stopped: AbortSignal, onStarted: () => void): Promise<void> {
     const broker = resolveBroker(this.#broker);
     const transport = new Transport(broker);
-    const member = new GroupMember(transport, this.#settings);
+    const member = new GroupMember(transport, this.#settings, stopped);
     const claims: (() => void)[] = [];
     try {
       for (const { topic, filter } of this.#subscriptions.values()) {
         claims.push(claimFilter(broker.addresses.join(";"), this.#settings.group, topic, filter));
       }
-      const consuming = this.#consume(member, await this.#join(member, transport), stopped);
+      const consuming = this.#consume(member, await this.#join(member, transport, stopped), stopped);
       onStarted();
       await consuming;
       // If this fails, the membership expires by itself.
@@ -137,12 +137,13 @@ export class Consumer<Tx = undefined> {
     }
   }
 
-  /** Returns false if the broker is down. */
-  async #join(member: GroupMember, transport: Transport): Promise<boolean> {
+  /** Returns false if the broker is down, or the consumer stops first. */
+  async #join(member: GroupMember, transport: Transport, stopped: AbortSignal): Promise<boolean> {
     try {
       for (const { topic, filter } of this.#subscriptions.values()) await member.join(topic, filter);
       return true;
     } catch (error) {
+      if (stopped.aborted) return false;
       if (!isOutage(error)) throw error;
       await transport.verifyCertificates();
       this.#settings.log("warn", "consumer starts without the broker", error);

@@ -62,16 +62,19 @@ export class GroupMember {
   readonly #transport: Transport;
   readonly #settings: Settings;
   readonly #group: { name: string };
+  readonly #joinOptions: { timeoutMs: number; signal: AbortSignal };
 
-  constructor(transport: Transport, settings: Settings) {
+  /** `stopped` cancels joins and heartbeats. */
+  constructor(transport: Transport, settings: Settings, stopped: AbortSignal) {
     this.#transport = transport;
     this.#settings = settings;
     this.#group = { name: settings.group };
+    this.#joinOptions = { timeoutMs: LONG_REQUEST_TIMEOUT_MS, signal: stopped };
   }
 
   /** It also creates the topic, if the broker allows that. */
   async join(topic: string, filter: TagFilter): Promise<void> {
-    await this.#transport.call("QueryRoute", { topic: { name: topic } }, {}, LONG_REQUEST_TIMEOUT_MS);
+    await this.#transport.call("QueryRoute", { topic: { name: topic } }, {}, this.#joinOptions);
     await this.heartbeat(topic, filter);
   }
 
@@ -82,12 +85,12 @@ export class GroupMember {
       "Heartbeat",
       { group: this.#group, clientType: SIMPLE_CONSUMER },
       headers,
-      LONG_REQUEST_TIMEOUT_MS,
+      this.#joinOptions,
     );
   }
 
   async leave(): Promise<void> {
-    await this.#transport.call("NotifyClientTermination", { group: this.#group });
+    await this.#transport.call("NotifyClientTermination", { group: this.#group }, {}, { failsFast: true });
   }
 
   /** It cannot be cancelled, because a response that is on its way would use an attempt of its messages. */

@@ -82,11 +82,11 @@ export class Receiver {
   }
 
   async #sendHeartbeats(): Promise<void> {
-    const { member, settings } = this.#parts;
+    const { member, settings, stopped } = this.#parts;
     while (await this.#pause(HEARTBEAT_INTERVAL_MS)) {
-      await member
-        .heartbeat(this.#subscription.topic, this.#subscription.filter)
-        .catch((error) => settings.log("warn", "heartbeat failed", error));
+      await member.heartbeat(this.#subscription.topic, this.#subscription.filter).catch((error) => {
+        if (!stopped.aborted) settings.log("warn", "heartbeat failed", error);
+      });
     }
   }
 
@@ -97,6 +97,7 @@ export class Receiver {
       this.isRejected = false;
       return true;
     } catch (error) {
+      if (this.#parts.stopped.aborted) return false;
       this.isRejected ||= isRejection(error);
       this.#parts.settings.log("warn", `${event} for ${this.#subscription.topic}`, error);
       await this.#pause(BACKOFF_MS);

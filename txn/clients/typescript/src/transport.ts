@@ -32,6 +32,14 @@ const CHANNEL_OPTIONS = {
 
 export type Headers = Record<string, string | Buffer | undefined>;
 
+interface CallOptions {
+  timeoutMs?: number;
+  /** It cancels the call. */
+  signal?: AbortSignal;
+  /** The call does not wait for a broker that restarts. */
+  failsFast?: boolean;
+}
+
 interface Response {
   status?: { code: number; message: string } | null;
 }
@@ -115,10 +123,13 @@ export class Transport {
     method: string,
     request: object,
     headers: Headers = {},
-    timeoutMs: number = REQUEST_TIMEOUT_MS,
+    { timeoutMs = REQUEST_TIMEOUT_MS, signal, failsFast }: CallOptions = {},
   ): Promise<T> {
     const { path, encode, decode } = codecOf<T & Response>(method);
     return this.#onAnyServer<T>(headers, (client, address, metadata, resolve, reject) => {
+      signal?.throwIfAborted();
+      if (failsFast) metadata.setOptions({ waitForReady: false });
+      const cancel = () => call.cancel();
       let isCheckback = false;
       const call = client.makeUnaryRequest(
         path,
@@ -128,6 +139,7 @@ export class Transport {
         metadata,
         { deadline: Date.now() + timeoutMs },
         (error, response) => {
+          signal?.removeEventListener("abort", cancel);
           if (error) reject(new CallError(address, error));
           else if (response?.status?.code !== Code.OK) reject(new StatusError(response?.status ?? undefined));
           else if (isCheckback) resolve(response);
@@ -139,6 +151,7 @@ export class Transport {
             );
         },
       );
+      signal?.addEventListener("abort", cancel);
       call.on("metadata", (received) => {
         isCheckback = received.get("x-checkback-broker").length > 0;
       });
