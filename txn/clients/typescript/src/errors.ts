@@ -52,9 +52,10 @@ function shorten(text: string): string {
   return `${text.slice(0, WRAPPER_END_LENGTH)} … ${text.slice(-WRAPPER_END_LENGTH)}`;
 }
 
+/** A numeric `code` belongs to no driver, but perhaps to a partner's API. MySQL's drivers have their number in `errno`. */
 function hasCode(error: unknown, ...codes: string[]): boolean {
-  return causesOf(error).some((cause) =>
-    [cause.code, cause.errno, cause.originalCode].some((code) => codes.includes(String(code))),
+  return causesOf(error).some(({ code, errno, originalCode }) =>
+    codes.some((known) => known === code || known === String(errno) || known === String(originalCode)),
   );
 }
 

@@ -113,6 +113,17 @@ test("the values of Drizzle's query are left out", () => {
   assert.doesNotMatch(describeError(error), /hunter2/);
 });
 
+for (const [fields, expected] of [
+  [{ code: "40001" }, true],
+  [{ code: "ER_CHECKREAD", errno: 1020 }, true],
+  [{ code: 1020, originalCode: "1020" }, true],
+  [{ code: 40001 }, false],
+  [{ code: 1020 }, false],
+] as const) {
+  test(`an error with ${inspect(fields)} is ${expected ? "a" : "no"} conflict`, () =>
+    assert.equal(isConflict(Object.assign(new Error(), fields)), expected));
+}
+
 test("a cycle of causes ends", () => {
   const error = new Error("again");
   error.cause = error;
