@@ -4,6 +4,8 @@ import type { Message } from "./message.js";
 
 /** A handler that ignores its timeout is abandoned so much later. */
 export const GRACE_MS = 10_000;
+/** It limits the memory and the sockets that abandoned handlers hold. */
+export const MAX_ABANDONED_CALLS = 64;
 
 export interface Context<Tx> {
   /** The transaction for the handler's writes. The consumer commits it. */
@@ -74,12 +76,23 @@ export async function callHandler<Tx>(effect: Effect<Tx>, tx: Tx, timeoutMs: num
   call.end();
 }
 
+/** Counts the handlers that still run, although no worker waits for them. */
+export class AbandonedCalls {
+  #count = 0;
+
+  /** Returns at once, but beyond the limit only when `call` has ended. */
+  async add(call: Promise<unknown>): Promise<void> {
+    const ended = Promise.allSettled([call]).then(() => this.#count--);
+    if (++this.#count > MAX_ABANDONED_CALLS) await ended;
+  }
+}
+
 /** Calls a handler that has no transaction, and stops waiting for one that hangs. */
-export function callOrAbandon<Tx>(effect: Effect<Tx>, timeoutMs: number): Promise<void> {
+export function callOrAbandon<Tx>(effect: Effect<Tx>, timeoutMs: number, abandoned: AbandonedCalls): Promise<void> {
   return new Promise((resolve, reject) => {
-    const timer = setTimeout(() => reject(handlerTimeout(timeoutMs)), timeoutMs + GRACE_MS);
-    callHandler(effect, undefined as Tx, timeoutMs)
-      .then(resolve, reject)
-      .finally(() => clearTimeout(timer));
+    const abandon = () => abandoned.add(call).then(() => reject(handlerTimeout(timeoutMs)));
+    const timer = setTimeout(abandon, timeoutMs + GRACE_MS);
+    const call = callHandler(effect, undefined as Tx, timeoutMs);
+    call.then(resolve, reject).finally(() => clearTimeout(timer));
   });
 }

@@ -11,7 +11,7 @@ import {
   isViolation,
   MIGRATION_ADVICE,
 } from "./errors.js";
-import { callHandler, type Effect, GRACE_MS, TimeoutError } from "./handler.js";
+import { AbandonedCalls, callHandler, type Effect, GRACE_MS, TimeoutError } from "./handler.js";
 import type { InboxRow } from "./inbox-row.js";
 import { lend } from "./loan.js";
 import { Outage } from "./outage.js";
@@ -72,6 +72,7 @@ export class Inbox<Tx> {
   readonly #database: Database<Tx, boolean>;
   readonly #timeoutMs: number;
   readonly #isolation: Isolation | undefined;
+  readonly #abandoned = new AbandonedCalls();
   /** After the first check they name the inbox's schema, whatever a handler sets on its session. */
   #statements: Statements;
   #hasSchema: boolean;
@@ -97,13 +98,15 @@ export class Inbox<Tx> {
     const { epoch } = checked && performance.now() - checked.readAt < CHECK_INTERVAL_MS ? checked : await this.#check();
     for (let retries = 0; ; retries++) {
       const transaction = new Transaction(this.#database, this.#statements);
+      let call: Promise<boolean> | undefined;
       try {
-        const isDuplicate = await transaction.runGuarded(
-          () => this.#handleOnce(transaction, rows, effect),
-          this.#isolation,
-        );
+        const isDuplicate = await transaction.runGuarded(() => {
+          call = this.#handleOnce(transaction, rows, effect);
+          return call;
+        }, this.#isolation);
         return { rows, isDuplicate, epoch };
       } catch (error) {
+        if (call && transaction.hasExpired && transaction.suspect === "message") await this.#abandoned.add(call);
         if (!isConflict(error) || retries === MAX_CONFLICT_RETRIES) throw this.#blame(transaction, error);
         // A conflict is no fault of the message. Random pauses separate the rivals.
         await sleep(Math.random() * Math.min(5 * 2 ** retries, 500));

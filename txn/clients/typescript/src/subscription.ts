@@ -1,6 +1,6 @@
 // One topic of a consumer: where its messages go, and how its handler is called.
 
-import { type BatchHandler, type Context, callOrAbandon } from "./handler.js";
+import { AbandonedCalls, type BatchHandler, type Context, callOrAbandon } from "./handler.js";
 import type { Commit, Inbox } from "./inbox.js";
 import { inboxRowsOf } from "./inbox-row.js";
 import { type Delivery, type Message, toMessage } from "./message.js";
@@ -33,6 +33,7 @@ export class Subscription {
   readonly #handler: BatchHandler<unknown, unknown>;
   readonly #options: SubscriptionOptions<unknown>;
   readonly #rowOf: ReturnType<typeof inboxRowsOf>;
+  readonly #abandoned = new AbandonedCalls();
   #telemetry: TopicTelemetry | undefined;
 
   constructor(
@@ -106,7 +107,7 @@ export class Subscription {
           tasks.flatMap((task) => task.route.row ?? []),
           effect,
         );
-      await callOrAbandon(effect, this.#settings.timeoutMs);
+      await callOrAbandon(effect, this.#settings.timeoutMs, this.#abandoned);
       return undefined;
     });
   }

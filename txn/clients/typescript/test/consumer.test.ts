@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
 import { Consumer, type ConsumerOptions, topic } from "checkback";
 import { deliver } from "checkback/testing";
@@ -8,7 +9,7 @@ import { DrizzleQueryError } from "drizzle-orm";
 import { z } from "zod";
 import { resolveBroker } from "../src/broker.js";
 import { describeError, isConflict } from "../src/errors.js";
-import { handlerTimeout } from "../src/handler.js";
+import { GRACE_MS, handlerTimeout, MAX_ABANDONED_CALLS } from "../src/handler.js";
 import { outcomeOf, PermanentError, RetryAfter } from "../src/outcome.js";
 import { openShop } from "./support.js";
 
@@ -37,6 +38,28 @@ test("a handler that returns after its signal has aborted does not commit", asyn
   await assert.rejects(deliver(consumer, Paid, 7), /exceeded its timeout of 20 ms/);
   assert.deepEqual(await effects(), []);
 });
+
+for (const hasInbox of [false, true]) {
+  test(`${hasInbox ? "with" : "without"} an inbox, a worker waits for its handler while too many are abandoned`, async (t) => {
+    const options = hasInbox ? { database: (await openShop(t)).database } : {};
+    t.mock.timers.enable({ apis: ["setTimeout"] });
+    const wakers: (() => void)[] = [];
+    const consumer = new Consumer<unknown>({ group: "g", timeoutMs: 1000, ...options }).on(Paid, async () => {
+      await setImmediate();
+      t.mock.timers.tick(1000 + GRACE_MS);
+      await new Promise<void>((wake) => wakers.push(wake));
+    });
+    const hang = () => deliver(consumer, Paid, 7).catch(() => {});
+    for (let count = 0; count < MAX_ABANDONED_CALLS; count++) await hang();
+
+    const waiting = hang();
+    while (wakers.length === MAX_ABANDONED_CALLS) await setImmediate();
+    assert.equal(await Promise.race([waiting, setImmediate("waits")]), "waits");
+    for (const wake of wakers) wake();
+    await waiting;
+    await hang();
+  });
+}
 
 test("a handler that rolls back by itself fails", async (t) => {
   const { database } = await openShop(t);
