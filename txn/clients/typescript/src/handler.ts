@@ -28,15 +28,13 @@ export function handlerTimeout(timeoutMs: number, options?: ErrorOptions): Timeo
   return new TimeoutError(`the handler has exceeded its timeout of ${timeoutMs} ms`, options);
 }
 
-class Call<Tx> implements Context<Tx> {
-  readonly tx: Tx;
+class Call {
   readonly #timeoutMs: number;
   readonly #began = performance.now();
   #controller: AbortController | undefined;
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(tx: Tx, timeoutMs: number) {
-    this.tx = tx;
+  constructor(timeoutMs: number) {
     this.#timeoutMs = timeoutMs;
   }
 
@@ -66,9 +64,15 @@ class Call<Tx> implements Context<Tx> {
 
 /** Fails if the handler returns after its timeout, even without an error. */
 export async function callHandler<Tx>(effect: Effect<Tx>, tx: Tx, timeoutMs: number): Promise<void> {
-  const call = new Call(tx, timeoutMs);
+  const call = new Call(timeoutMs);
   try {
-    await effect(call);
+    // The getter is an own property, so that `{ ...context }` keeps the signal.
+    await effect({
+      tx,
+      get signal() {
+        return call.signal;
+      },
+    });
   } catch (cause) {
     call.end({ cause });
     throw cause;

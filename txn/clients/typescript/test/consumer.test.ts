@@ -61,6 +61,13 @@ for (const hasInbox of [false, true]) {
   });
 }
 
+test("a copy of a handler's context has its signal", async () => {
+  const consumer = new Consumer({ group: "g" }).on(Paid, (_, context) =>
+    assert.equal({ ...context }.signal, context.signal),
+  );
+  await deliver(consumer, Paid, 7);
+});
+
 test("a handler that rolls back by itself fails", async (t) => {
   const { database } = await openShop(t);
   const consumer = new Consumer({ group: "g", database }).on(Paid, (_, { tx }) => database.execute(tx, "ROLLBACK", []));
