@@ -33,8 +33,10 @@ export function topic<Input, Output>(name: string, schema: Schema<Input, Output>
 export function topic(name: string): Topic<string | Uint8Array, Buffer>;
 export function topic(name: string, schema?: Schema<unknown, unknown>): Topic<never, unknown> {
   requireName("topic", name, MAX_TOPIC_LENGTH);
-  if (schema === undefined)
-    return { name, encode: (body: string | Uint8Array) => toBytes(name, body), decode: (bytes) => bytes };
+  if (schema === undefined) {
+    // A handler gets a copy, because it may change its body, and may have to run again.
+    return { name, encode: (body: string | Uint8Array) => toBytes(name, body), decode: (bytes) => Buffer.from(bytes) };
+  }
   if (!schema?.["~standard"]) throw new TypeError(`the schema of ${name} must implement Standard Schema`);
   return {
     name,

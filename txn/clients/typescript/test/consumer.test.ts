@@ -85,6 +85,19 @@ test("a conflict runs the handler again with an unchanged message", async (t) =>
   assert.deepEqual(seen, [7, 7]);
 });
 
+test("a conflict runs the handler again with unchanged bytes and the same idempotency key", async (t) => {
+  const { database } = await openShop(t);
+  const Raw = topic("RAW");
+  const seen: string[] = [];
+  const consumer = new Consumer({ group: "g", database }).on(Raw, ({ body, idempotencyKey }) => {
+    seen.push(`${body} ${idempotencyKey}`);
+    body.fill(0);
+    if (seen.length === 1) throw Object.assign(new Error("deadlock"), { code: "40P01" });
+  });
+  await deliver(consumer, Raw, "seven");
+  assert.equal(seen[1], seen[0]);
+});
+
 test("a body that fails its schema does not reach the handler", async () => {
   const consumer = new Consumer({ group: "g" }).on(Paid, () => assert.fail());
   await assert.rejects(deliver(consumer, topic("PAID"), '"seven"'), /fails its schema/);
