@@ -102,10 +102,7 @@ export class MessageBuffer {
     if (this.#busyWorkers === this.#workers) return undefined;
     if (this.#isConfirmationDue(now)) {
       this.#busyWorkers++;
-      this.#hasUnconfirmedKey = false;
-      this.#hasUnconfirmedBusyRun = false;
-      this.#confirmAt = now + CONFIRM_INTERVAL_MS;
-      return { kind: "confirm", commits: this.#unconfirmed.splice(0) };
+      return { kind: "confirm", commits: this.#takeCommits(now) };
     }
     const first = this.#queue[0]?.tasks[0];
     if (this.isClosed || !first) return undefined;
@@ -144,6 +141,21 @@ export class MessageBuffer {
     const isQueueEmpty = this.#queue.length === 0;
     if (this.#hasUnconfirmedBusyRun) return isQueueEmpty || this.#unconfirmed.length >= BUSY_RUN_COMMITS;
     return this.#hasUnconfirmedKey && isQueueEmpty && this.#busyWorkers === 0;
+  }
+
+  /** Takes the commits of one shard. The others stay due, so a silent shard delays none of them. */
+  #takeCommits(now: number): Unconfirmed[] {
+    const inbox = this.#unconfirmed[0]?.batch.inbox;
+    const taken = this.#unconfirmed.filter(({ batch }) => batch.inbox === inbox);
+    this.#unconfirmed = this.#unconfirmed.filter(({ batch }) => batch.inbox !== inbox);
+    if (this.#unconfirmed.length > 0) {
+      this.#confirmAt = now;
+    } else {
+      this.#confirmAt = now + CONFIRM_INTERVAL_MS;
+      this.#hasUnconfirmedKey = false;
+      this.#hasUnconfirmedBusyRun = false;
+    }
+    return taken;
   }
 
   /** Takes the first message of the queue, and those that can share its transaction. */

@@ -84,22 +84,21 @@ export class Dispatcher {
     }
   }
 
-  /** Confirms the commits of each shard together. */
-  async #confirm(all: Unconfirmed[]): Promise<void> {
-    for (const inbox of new Set(all.flatMap(({ batch }) => batch.inbox ?? []))) {
-      const waiting = all.filter(({ batch }) => batch.inbox === inbox);
-      try {
-        const confirmed = await inbox.confirm(waiting.map(({ commit }) => commit));
-        const finished: Finished[] = [];
-        for (const { batch, commit } of waiting) {
-          if (confirmed.has(commit)) finished.push({ batch, outcome: commit.isDuplicate ? "duplicate" : "handled" });
-          else this.#retryOrFail(batch, new InDoubtError(new Error(NOT_COMMITTED)));
-        }
-        this.#finish(finished);
-      } catch (error) {
-        this.#beginOutage(inbox, error);
-        for (const { batch } of waiting) this.#postpone(inbox, batch, error);
+  /** Confirms the commits of one shard together. */
+  async #confirm(waiting: Unconfirmed[]): Promise<void> {
+    const inbox = waiting[0]?.batch.inbox;
+    if (!inbox) return;
+    try {
+      const confirmed = await inbox.confirm(waiting.map(({ commit }) => commit));
+      const finished: Finished[] = [];
+      for (const { batch, commit } of waiting) {
+        if (confirmed.has(commit)) finished.push({ batch, outcome: commit.isDuplicate ? "duplicate" : "handled" });
+        else this.#retryOrFail(batch, new InDoubtError(new Error(NOT_COMMITTED)));
       }
+      this.#finish(finished);
+    } catch (error) {
+      this.#beginOutage(inbox, error);
+      for (const { batch } of waiting) this.#postpone(inbox, batch, error);
     }
   }
 

@@ -82,6 +82,19 @@ test("commits without a key share a confirmation after 50 ms", () => {
   assert.equal(job?.kind === "confirm" && job.commits.length, 2);
 });
 
+test("each shard has its own confirmation, which waits for no other", async (t) => {
+  const { database } = await openShop(t);
+  const shards = [0, 1].map(() => new Inbox(database, 60_000, undefined));
+  const paid = new Subscription(settings, shards, topic("PAID"), () => {}, 1, { shard: ({ id }) => Number(id) % 2 });
+  const buffer = afterConfirmation([]);
+  buffer.add(receive(paid, ["1", "2", "3"]), 0);
+  for (let count = 0; count < 3; count++) commitNext(buffer);
+  const ids = [buffer.take(50), buffer.take(50)].map(
+    (job) => job?.kind === "confirm" && job.commits.map(({ batch }) => batch.tasks[0]?.delivery.id),
+  );
+  assert.deepEqual(ids, [["1", "3"], ["2"]]);
+});
+
 const busyKeyAndBacklog = ["a-1", "a-2", ...Array.from({ length: 99 }, (_, index) => String(index))];
 for (const [name, bodies, busyWorkers, commits, isEarly] of [
   ["no key", ["1"], 0, 1, false],
