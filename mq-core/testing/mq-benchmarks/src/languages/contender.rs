@@ -158,13 +158,21 @@ fn python_command(url: &str, workers: u16) -> Command {
     command
 }
 
+/// Linux's autogroup scheduling shares the cores among sessions, and each of PostgreSQL's backends has its own. In the servers'
+/// session, a service's 64 threads would leave them a small part of one share.
+fn in_own_session(program: &Command) -> Command {
+    let mut command = Command::new("setsid");
+    command.arg(program.get_program()).args(program.get_args());
+    command
+}
+
 /// The JVM keeps its files in `home`.
 fn spring_command(stack: Stack, url: &str, broker: &DeployedBroker, workers: u16, home: &Path) -> Result<Command> {
     let jar = workspace().join("target/bench-spring/bench-spring.jar");
     ensure!(jar.exists(), "{} is not there: `make bench ARGS=languages` builds it", jar.display());
     let profile = if matches!(stack, Stack::Apache) { "check-table" } else { "starter" };
     let address = url.rsplit_once('@').context("the database's URL has no user")?.1;
-    let mut command = jvm(home);
+    let mut command = in_own_session(&jvm(home));
     command.args(["-Xms512m", "-Xmx512m", "-jar"]).arg(jar).args([
         format!("--spring.profiles.active={profile}"),
         format!("--bench.database={address}"),
