@@ -6,6 +6,8 @@ use crate::body::SubscriptionGroupConfig;
 
 /// The attribute of a group. Without it, a group has order by key once a member asks for that.
 pub const CONSUME_ORDER: &str = "consume.order";
+/// The attribute of a group that says where it begins in a queue: `first`, `last:MILLIS` or `timestamp:MILLIS`.
+pub const CONSUME_FROM: &str = "consume.from";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumeOrder {

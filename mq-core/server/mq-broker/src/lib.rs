@@ -50,7 +50,7 @@ pub use service::{
     BrokerSettingsSnapshot, CallLabels, HeartbeatRequest, ManualLogCleanupReport, MasterQueues, OffsetCommitAckMode,
     Operation, PendingResult, PopReceipt, RecallRequest, ReceiveRequest, ReceivedBatch, ReceivedMessage, Route,
     SendProperties, SendReceipt, SendRequest, Service, SettleResult, Settlement, TablePage, VerdictRequest,
-    VisibilityChange, check_filter_size,
+    VisibilityChange, check_filter_size, check_group_request, check_topic_request,
 };
 pub use tables::assignment::MessageRequestModeMap;
 pub use tables::config_file::ConfigSaveError;

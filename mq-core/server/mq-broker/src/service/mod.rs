@@ -53,7 +53,9 @@ pub use self::membership::HeartbeatRequest;
 pub use self::offsets::OffsetCommitAckMode;
 pub use self::operation::Operation;
 pub(crate) use self::operators::read_closed_log;
-pub use self::operators::{BrokerSettingsSnapshot, ManualLogCleanupReport, TablePage};
+pub use self::operators::{
+    BrokerSettingsSnapshot, ManualLogCleanupReport, TablePage, check_group_request, check_topic_request,
+};
 pub(crate) use self::pop::PopMode;
 pub use self::pop::ReceiveRequest;
 pub(crate) use self::pop_scan::{PopResult, PopStatus};

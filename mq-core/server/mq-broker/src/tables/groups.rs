@@ -362,7 +362,7 @@ impl GroupTable {
 }
 
 /// Validates a tool's request, and applies its changes of attributes to those of the `known` group.
-fn requested_config(
+pub(crate) fn requested_config(
     mut config: SubscriptionGroupConfig,
     known: Option<&SubscriptionGroupConfig>,
     now: UnixMillis,

@@ -24,5 +24,5 @@ mod users;
 pub use cleanup::ManualLogCleanupReport;
 pub(crate) use replica::read_closed_log;
 pub use settings::BrokerSettingsSnapshot;
-pub use tables::TablePage;
+pub use tables::{TablePage, check_group_request, check_topic_request};
 pub(super) use tables::{begin_added_queues, delete_group, delete_topic};

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use mq_auth::Action;
 use mq_protocol::ByteString;
@@ -14,6 +15,7 @@ use mq_protocol::catalog::{Definition, DefinitionKind};
 use mq_protocol::header::{
     CreateTopic, DeleteSubscriptionGroup, GetAllSubscriptionGroup, GetAllTopicConfig, GroupForbidden, UnsubscribeGroup,
 };
+use mq_protocol::ids::UnixMillis;
 use serde_json::json;
 use tracing::warn;
 
@@ -28,6 +30,7 @@ use crate::service::catalog::{self, GroupDefinition};
 use crate::service::completion::ready;
 use crate::service::{Completion, CompletionResult, Operation, PendingResult, Service};
 use crate::tables::audit::AuditEntry;
+use crate::tables::groups::requested_config;
 use crate::tables::topics::{CreateTopicRequest, check_deletable};
 
 /// A table with only the rows of one page.
@@ -244,6 +247,27 @@ impl Service {
             ready(ProducerConnections { connection_set: connections(broker, &members, None) })
         })
     }
+}
+
+/// Validates an entry of [`Service::put_topics`] as a broker does, so that a tool can check a whole file before its first
+/// request. `max_retention` is `fileReservedTime`, if the broker has no tier.
+pub fn check_topic_request(config: &TopicConfig, max_retention: Option<Duration>) -> Result<(), BrokerError> {
+    let attributes = attribute_text(config);
+    let request = as_request(config, &attributes);
+    request.apply_to(None)?;
+    if let Some(limit) = max_retention {
+        request.check_reserve_time(limit)?;
+    }
+    Ok(())
+}
+
+/// Validates an entry of [`Service::put_groups`] as a broker does that has the group with the settings `held`.
+pub fn check_group_request(
+    config: &SubscriptionGroupConfig,
+    held: Option<&SubscriptionGroupConfig>,
+) -> Result<(), BrokerError> {
+    requested_config(config.clone(), held, UnixMillis(0))?;
+    Ok(())
 }
 
 fn put_groups(broker: &Broker, groups: Vec<SubscriptionGroupConfig>, writes_catalog: bool) -> Result<(), BrokerError> {

@@ -8,13 +8,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use mq_protocol::body::SubscriptionGroupConfig;
-use mq_protocol::delivery::{self, CONSUME_ORDER};
+use mq_protocol::delivery::{self, CONSUME_FROM, CONSUME_ORDER};
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::lite::LiteGroupSettings;
 use mq_protocol::retention::{self, KEEP_UNFINISHED};
 use mq_protocol::throttle::{GroupThrottle, PAUSED, RATE};
-
-const CONSUME_FROM: &str = "consume.from";
 
 /// The value of the attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
