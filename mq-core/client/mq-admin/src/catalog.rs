@@ -156,7 +156,9 @@ impl Admin {
     }
 }
 
-pub(crate) fn is_denied_or_unsupported(error: &ClientError) -> bool {
+/// Returns true if a broker has rejected a request that the caller may not send, or that it does not know.
+#[must_use]
+pub fn is_denied_or_unsupported(error: &ClientError) -> bool {
     let ClientError::Call(error) = error else { return false };
     matches!(error.code(), Some(response::NO_PERMISSION | response::REQUEST_CODE_NOT_SUPPORTED))
 }

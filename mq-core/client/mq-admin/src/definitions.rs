@@ -1,4 +1,4 @@
-//! Compares the topics, groups and users of brokers, and copies topics and groups to one broker.
+//! Reads and compares the topics, groups and users of brokers, and copies topics and groups to one broker.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,8 +8,9 @@ use mq_protocol::body::{
     SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable, TopicConfig, TopicConfigList,
     TopicConfigTable, UserDetails, to_json,
 };
-use mq_protocol::codes::request;
+use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
+use mq_protocol::header::{GetTopicConfig, GroupName};
 use mq_protocol::topic;
 
 use crate::catalog::is_denied_or_unsupported;
@@ -121,18 +122,56 @@ impl Admin {
         Ok(masters)
     }
 
-    /// Leaves out the topics that a broker creates for itself.
-    async fn topic_table(&self, master: &Master) -> Result<BTreeMap<String, TopicConfig>, ClientError> {
-        let mut table: TopicConfigTable = self.read(master, Command::request(request::GET_ALL_TOPIC_CONFIG)).await?;
-        table.topic_config_table.retain(|name, _| !topic::is_internal(name, &master.cluster, &master.name));
+    /// Returns the topics of a broker that the caller may see, including those that the broker creates for itself.
+    pub async fn all_topics(&self, master: &Master) -> Result<BTreeMap<String, TopicConfig>, ClientError> {
+        let table: TopicConfigTable = self.read(master, Command::request(request::GET_ALL_TOPIC_CONFIG)).await?;
         Ok(table.topic_config_table)
     }
 
-    async fn group_table(&self, master: &Master) -> Result<BTreeMap<String, SubscriptionGroupConfig>, ClientError> {
-        let mut table: SubscriptionGroupTable =
+    /// Returns the groups of a broker that the caller may see, including the broker's own.
+    pub async fn all_groups(&self, master: &Master) -> Result<BTreeMap<String, SubscriptionGroupConfig>, ClientError> {
+        let table: SubscriptionGroupTable =
             self.read(master, Command::request(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG)).await?;
-        table.subscription_group_table.retain(|name, _| !topic::is_system_group(name));
         Ok(table.subscription_group_table)
+    }
+
+    /// Fails if the caller may not see one of these topics or groups, so that its absence from a list proves nothing. That takes
+    /// one request if the caller may describe the broker, and else one for each name.
+    pub async fn require_visible(&self, master: &Master, topics: &[&str], groups: &[&str]) -> Result<(), ClientError> {
+        if (topics.is_empty() && groups.is_empty()) || self.runtime(master).await.is_ok() {
+            return Ok(());
+        }
+        let mut commands = Vec::new();
+        for name in topics {
+            let header = GetTopicConfig { topic: (*name).into(), lo: None };
+            commands.push((Command::request_with(request::GET_TOPIC_CONFIG, &header), response::TOPIC_NOT_EXIST));
+        }
+        for name in groups {
+            let header = GroupName { group: (*name).into() };
+            let command = Command::request_with(request::GET_SUBSCRIPTIONGROUP_CONFIG, &header);
+            commands.push((command, response::SUBSCRIPTION_GROUP_NOT_EXIST));
+        }
+        for (command, absent) in commands {
+            match self.call(master, command).await {
+                Ok(_) => {}
+                Err(ClientError::Call(error)) if error.code() == Some(absent) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves out the topics that a broker creates for itself.
+    async fn topic_table(&self, master: &Master) -> Result<BTreeMap<String, TopicConfig>, ClientError> {
+        let mut topics = self.all_topics(master).await?;
+        topics.retain(|name, _| !topic::is_internal(name, &master.cluster, &master.name));
+        Ok(topics)
+    }
+
+    async fn group_table(&self, master: &Master) -> Result<BTreeMap<String, SubscriptionGroupConfig>, ClientError> {
+        let mut groups = self.all_groups(master).await?;
+        groups.retain(|name, _| !topic::is_system_group(name));
+        Ok(groups)
     }
 
     pub(crate) async fn topics_on(&self, masters: &[Master]) -> Result<EntriesByName<TopicConfig>, ClientError> {

@@ -44,6 +44,7 @@ use mq_protocol::command::Command;
 use serde::de::DeserializeOwned;
 
 pub use brokers::{CleanupResult, CleanupTarget};
+pub use catalog::is_denied_or_unsupported;
 pub use controller::ControllerStatus;
 pub use dead_letters::{DeadLetter, DeadLetterAction, DeadLetterOutcome, DeadLetterPosition, DeadLetterScan};
 pub use groups::{GroupProgress, OffsetResetTarget, QueueOffsetReset, QueueProgress};

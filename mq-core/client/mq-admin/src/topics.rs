@@ -32,7 +32,7 @@ pub struct TopicSettings {
 
 impl TopicSettings {
     /// The attribute with the number of hours for which the archive keeps a topic's messages.
-    const RETENTION_ATTRIBUTE: &str = "reserve.time";
+    pub const RETENTION_ATTRIBUTE: &str = "reserve.time";
 
     /// Returns a topic's own retention. `None`: the broker's setting applies.
     #[must_use]
