@@ -12,3 +12,6 @@ pub(crate) mod probe;
 pub(crate) mod store;
 pub(crate) mod tier;
 pub(crate) mod users;
+
+/// The exit status of a complete comparison that found differences. A wrong command line has 2.
+const DIFFERENT: u8 = 3;

@@ -9,6 +9,7 @@ use serde_json::json;
 use txn_commands::{Comparison, ComparisonRequest, ConfiguredDatabase, Difference};
 use txn_sdk::{DEFAULT_GROUP, OutboxEntry, OutboxSequence, OutboxTable, PublishMode, RelayDatabaseOptions, migrations};
 
+use super::DIFFERENT;
 use crate::options::connection::CommonOptions;
 use crate::options::credentials::with_credentials_hint;
 use crate::options::databases::DatabaseArguments;
@@ -17,8 +18,6 @@ use crate::output::{OutputTable, timestamp};
 
 /// Rejected rows that one `retry --all` takes in each database. They are all in memory.
 const MAX_RETRIED_ROWS: usize = 100_000;
-/// The exit status of a complete comparison that found differences. A wrong command line has 2.
-const DIFFERENT: u8 = 3;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OutboxCommand {

@@ -6,6 +6,7 @@ pub(crate) mod connection;
 pub(crate) mod credentials;
 pub(crate) mod databases;
 pub(crate) mod environment;
+pub(crate) mod retry_intervals;
 pub(crate) mod security;
 pub(crate) mod servers;
 pub(crate) mod settings;

@@ -2,6 +2,17 @@
 
 pub(crate) use mq_admin::time::{TimeSpec, parse_duration, parse_future_time, parse_time};
 
+/// Parses a topic's retention. Returns 0 for the broker's default.
+pub(crate) fn parse_retention_hours(text: &str) -> Result<u64, String> {
+    if text == "default" {
+        return Ok(0);
+    }
+    match parse_duration(text).map(|retention| retention.as_secs()) {
+        Ok(seconds) if seconds > 0 && seconds.is_multiple_of(3600) => Ok(seconds / 3600),
+        _ => Err("write whole hours or days, such as 12h or 90d, or default".into()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;

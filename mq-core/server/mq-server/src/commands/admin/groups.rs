@@ -15,9 +15,9 @@ use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
 use super::dead_letters::{self, DeadLetterFlags};
-use super::retry_intervals::RetryIntervals;
 use super::{health, held, lite, parse_key_value, read_json, status, throttle};
 use crate::options::confirmation::ConfirmationFlag;
+use crate::options::retry_intervals::RetryIntervals;
 use crate::options::time::{TimeSpec, parse_future_time};
 use crate::output::{OutputTable, timestamp};
 

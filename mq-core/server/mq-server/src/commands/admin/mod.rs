@@ -22,7 +22,6 @@ pub(super) mod readiness;
 mod relays;
 mod repeat;
 mod replicas;
-mod retry_intervals;
 mod sender;
 mod status;
 mod tail;

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::{health, kv, rates, read_json};
 use crate::options::confirmation::ConfirmationFlag;
-use crate::options::time::parse_duration;
+use crate::options::time::parse_retention_hours;
 use crate::output::{OutputTable, note, timestamp};
 
 #[derive(Debug, Subcommand)]
@@ -221,17 +221,6 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             entries(admin, broker.as_deref(), &query).await
         }
         TopicSubcommand::Rates { topic } => rates::table(admin, topic.as_deref()).await,
-    }
-}
-
-/// Returns 0 for the broker's default.
-fn parse_retention_hours(text: &str) -> Result<u64, String> {
-    if text == "default" {
-        return Ok(0);
-    }
-    match parse_duration(text).map(|retention| retention.as_secs()) {
-        Ok(seconds) if seconds > 0 && seconds.is_multiple_of(3600) => Ok(seconds / 3600),
-        _ => Err("write whole hours or days, such as 12h or 90d, or default".into()),
     }
 }
 

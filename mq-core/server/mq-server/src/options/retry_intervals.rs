@@ -7,7 +7,7 @@ use std::time::Duration;
 use mq_protocol::body::RetryPolicy;
 use serde_json::Value;
 
-use crate::options::time::parse_duration;
+use super::time::parse_duration;
 
 /// The last interval repeats, so a longer list is never needed.
 const MAX_INTERVALS: usize = 64;
@@ -15,16 +15,16 @@ const MAX_INTERVALS: usize = 64;
 const MAX_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 
 /// The delays before the first retry and the following ones.
-#[derive(Clone, Debug)]
-pub(super) struct RetryIntervals(Vec<Duration>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RetryIntervals(Vec<Duration>);
 
 impl RetryIntervals {
     /// Returns `None` if the group has the default policy or an exponential one.
-    pub(super) fn from_policy(group_retry_policy: &Value) -> Option<Self> {
+    pub(crate) fn from_policy(group_retry_policy: &Value) -> Option<Self> {
         RetryPolicy::from_json(group_retry_policy)?.intervals().map(Self)
     }
 
-    pub(super) fn to_policy(&self) -> Value {
+    pub(crate) fn to_policy(&self) -> Value {
         RetryPolicy::json_of_intervals(&self.0)
     }
 }
