@@ -7,6 +7,7 @@ use clap_complete::aot::Shell;
 use mq_process::log::LogOptions;
 
 use crate::commands::admin::AdminOptions;
+use crate::commands::apply::ApplyOptions;
 use crate::commands::bench::BenchOptions;
 use crate::commands::cert::CertCommand;
 use crate::commands::cluster::ClusterDirectoryCommand;
@@ -18,6 +19,7 @@ use crate::commands::probe::ProbeOptions;
 use crate::commands::store::StoreCommand;
 use crate::commands::tier::TierCommand;
 use crate::commands::users::{AclCommand, UserCommand};
+use crate::options::connection::CommonOptions;
 use crate::options::environment;
 use crate::options::servers::{BrokerOptions, NamesrvOptions, UpOptions};
 use crate::serving::console::ConsoleArguments;
@@ -81,6 +83,10 @@ pub(crate) enum Command {
     Outbox(OutboxCommand),
     /// Shows and changes the state of running brokers: topics, groups, offsets, messages, transactions, settings.
     Admin(AdminOptions),
+    /// Makes the topics, groups and users of a cluster match a file. It deletes none of them.
+    Apply(ApplyOptions),
+    /// Prints the topics, groups and users of a cluster as a file for `mq apply`, without secrets.
+    Export(CommonOptions),
     /// Manages the users of a store or a cluster: their secret keys, status and quotas.
     User(UserCommand),
     /// Manages access lists, which say what each user may do.

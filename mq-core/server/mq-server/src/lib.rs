@@ -16,7 +16,7 @@ use tokio::runtime::Builder;
 
 pub use arguments::Arguments;
 use arguments::Command;
-use commands::{admin, bench, cert, cluster, crash_test, doctor, explain, outbox, probe, store, tier, users};
+use commands::{admin, apply, bench, cert, cluster, crash_test, doctor, explain, outbox, probe, store, tier, users};
 pub use output::format_error;
 use output::{OutputFormat, OutputTable};
 use runtime::{block_on, block_on_runtime};
@@ -40,7 +40,8 @@ pub fn run(arguments: Arguments) -> Result<ExitCode> {
     if arguments.json {
         output::reserve_stdout();
     }
-    let output = if arguments.json { OutputFormat::Json } else { OutputFormat::Table };
+    let is_json = arguments.json || matches!(arguments.command, Command::Export(_));
+    let output = if is_json { OutputFormat::Json } else { OutputFormat::Table };
     let Some(table) = execute(arguments.command, output)? else { return Ok(ExitCode::SUCCESS) };
     table.print(output)?;
     table.outcome()?;
@@ -52,6 +53,8 @@ fn execute(command: Command, output: OutputFormat) -> Result<Option<OutputTable>
     let printed = |result: Result<()>| result.map(|()| None);
     match command {
         Command::Acl(command) => block_on(users::acl(&command)).map(Some),
+        Command::Apply(options) => block_on(apply::run(&options)).map(Some),
+        Command::Export(options) => block_on(apply::export(&options)).map(Some),
         Command::Cert(command) => cert::run(&command).map(Some),
         Command::CrashTest(options) => block_on(crash_test::run(&options)).map(Some),
         Command::Doctor(options) => doctor::run(&options).map(Some),

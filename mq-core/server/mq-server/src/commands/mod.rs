@@ -1,6 +1,7 @@
 //! The commands that do one piece of work and end. Each module has a command's flags, and returns its result.
 
 pub(crate) mod admin;
+pub(crate) mod apply;
 pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod cluster;

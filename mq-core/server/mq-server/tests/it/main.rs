@@ -6,6 +6,7 @@
 mod admin;
 mod advice;
 mod ambiguous_values;
+mod apply;
 mod bad_input;
 mod bench;
 mod certificates;

@@ -169,6 +169,12 @@ pub(crate) fn run_mq(arguments: &[&str]) -> (bool, String, String) {
     (output.status.success(), text(output.stdout), text(output.stderr))
 }
 
+/// Runs `mq` to completion. Returns its exit status and its stdout.
+pub(crate) fn run_mq_for_status(arguments: &[&str]) -> (i32, String) {
+    let output = command(arguments).stderr(Stdio::inherit()).output().expect("mq starts");
+    (output.status.code().expect("no signal"), String::from_utf8(output.stdout).expect("text"))
+}
+
 /// Runs another program than `mq` of this build to completion. Returns whether it succeeded, and its stderr.
 pub(crate) fn run_program(program: &str, arguments: &[&str]) -> (bool, String) {
     let output = base_command(program).args(arguments).stderr(Stdio::piped()).output().expect("it starts");

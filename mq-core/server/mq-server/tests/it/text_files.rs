@@ -10,7 +10,8 @@ const GBK: &[u8] = b"\xd6\xd0\xce\xc4";
 const MANIFEST: &str = r#"{"users": {"shop": {"secretFile": "shop.secret", "super": true}}}"#;
 
 /// A command that reads `@file`, and a file for it whose line 2 has `GBK` in a value.
-const READERS: [(&str, &str); 6] = [
+const READERS: [(&str, &str); 7] = [
+    ("apply @file", "{\"topics\":\n{\"GBK\": {\"queues\": 1}}}"),
     ("user list -c @file --store @store", "# GBK\nstorePathRootDir=/data/GBK\n"),
     ("user apply @file --store @store", "{\"users\":\n{\"GBK\": {\"secretFile\": \"shop.secret\"}}}"),
     ("user add shop --secret-file @file --store @store", "\nGBK"),

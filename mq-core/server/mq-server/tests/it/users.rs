@@ -174,8 +174,8 @@ fn apply_says_when_it_has_created_a_user() {
     let operator = Operator::new();
     declare_shop(&operator, "secret", json!({}));
     for is_new in [true, false] {
-        let (success, _, error) = operator.run("user apply @users.json --store @store");
-        assert!(success && error.contains("user shop is created") == is_new, "{error}");
+        let result = operator.json("user apply @users.json --store @store");
+        assert_eq!(result["changes"][0]["action"] == "create", is_new, "{result}");
     }
 }
 

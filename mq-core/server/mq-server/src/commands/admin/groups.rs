@@ -15,7 +15,8 @@ use mq_protocol::topic::is_system_group;
 use serde_json::Value;
 
 use super::dead_letters::{self, DeadLetterFlags};
-use super::{health, held, lite, parse_key_value, read_json, status, throttle};
+use super::{health, held, lite, parse_key_value, status, throttle};
+use crate::commands::apply::{self, LossFlag};
 use crate::options::confirmation::ConfirmationFlag;
 use crate::options::retry_intervals::RetryIntervals;
 use crate::options::time::{TimeSpec, parse_future_time};
@@ -129,7 +130,11 @@ pub(super) enum GroupSubcommand {
     /// Shows the group's settings on each broker, and the messages that it holds beyond the retention.
     Show { group: String },
     /// Creates or changes the groups of a file on every broker. The file is a JSON list, as for `mqadmin updateSubGroupList`.
-    Import { file: PathBuf },
+    Import {
+        file: PathBuf,
+        #[command(flatten)]
+        loss: LossFlag,
+    },
     /// Sets whether the group pulls or pops a topic, for clients that leave that to the broker.
     Mode {
         group: String,
@@ -250,13 +255,7 @@ pub(super) async fn group(admin: &Admin, command: &GroupSubcommand) -> Result<Ou
         GroupSubcommand::Status { group, client } => status::table(admin, group, client.as_deref()).await,
         GroupSubcommand::Stuck { group } => status::stuck_keys(admin, group).await,
         GroupSubcommand::Show { group } => show(admin, group).await,
-        GroupSubcommand::Import { file } => {
-            let groups: Vec<SubscriptionGroupConfig> = read_json(file)?;
-            ensure!(!groups.is_empty(), "{} names no group", file.display());
-            let names: Vec<String> = groups.iter().map(|group| group.group_name.clone()).collect();
-            admin.put_groups(groups).await?;
-            Ok(OutputTable::done(format!("set on every broker: {}", names.join(", "))))
-        }
+        GroupSubcommand::Import { file, loss } => apply::import_groups(admin, file, loss).await,
         GroupSubcommand::Mode { group, topic, mode, share } => {
             let mode = RequestModeSetting {
                 consumer_group: group.clone(),

@@ -30,14 +30,11 @@ mod timers;
 mod topics;
 mod transactions;
 
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use mq_admin::Admin;
-use mq_protocol::body;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::options::connection::CommonOptions;
@@ -199,9 +196,4 @@ fn typed_value(text: String) -> Value {
         Ok(Value::Number(number)) => number.into(),
         _ => text.into(),
     }
-}
-
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
-    let text = mq_files::read_text(path).with_context(|| format!("{} cannot be read", path.display()))?;
-    body::from_json("list", text.as_bytes()).with_context(|| path.display().to_string())
 }

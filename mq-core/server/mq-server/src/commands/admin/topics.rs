@@ -7,13 +7,14 @@ use anyhow::{Result, ensure};
 use clap::Subcommand;
 use mq_admin::{Admin, TopicSettings};
 use mq_client::{AllocationStrategy, MessageQueue};
-use mq_protocol::body::{TopicConfig, TopicKind, TopicListQuery, perm};
+use mq_protocol::body::{TopicKind, TopicListQuery, perm};
 use mq_protocol::cluster::ORDER_NAMESPACE;
 use mq_protocol::header::QueryConsumeQueue;
 use mq_protocol::ids::{QueueId, UnixMillis};
 use serde_json::Value;
 
-use super::{health, kv, rates, read_json};
+use super::{health, kv, rates};
+use crate::commands::apply::{self, LossFlag};
 use crate::options::confirmation::ConfirmationFlag;
 use crate::options::time::parse_retention_hours;
 use crate::output::{OutputTable, note, timestamp};
@@ -66,7 +67,11 @@ pub(super) enum TopicSubcommand {
         perm: u32,
     },
     /// Creates or changes the topics of a file on every broker. The file is a JSON list, as for `mqadmin updateTopicList`.
-    Import { file: PathBuf },
+    Import {
+        file: PathBuf,
+        #[command(flatten)]
+        loss: LossFlag,
+    },
     /// Shows, sets or deletes a fixed list of queues, which keeps messages in order while brokers come and go.
     ///
     /// If keys move, the topic is read-only until it is consumed. After an interruption, run the command again, and
@@ -172,13 +177,7 @@ pub(super) async fn topic(admin: &Admin, command: &TopicSubcommand) -> Result<Ou
             admin.set_topic_perm(topic, *perm).await?;
             Ok(OutputTable::done(format!("topic {topic}: {}", perm::letters(*perm))))
         }
-        TopicSubcommand::Import { file } => {
-            let topics: Vec<TopicConfig> = read_json(file)?;
-            ensure!(!topics.is_empty(), "{} names no topic", file.display());
-            let names: Vec<String> = topics.iter().map(|topic| topic.topic_name.clone()).collect();
-            admin.put_topics(topics).await?;
-            Ok(OutputTable::done(format!("set on every broker: {}", names.join(", "))))
-        }
+        TopicSubcommand::Import { file, loss } => apply::import_topics(admin, file, loss).await,
         TopicSubcommand::Order { topic, set, spread, .. } if set.is_some() || *spread => {
             let order = Box::pin(admin.place_keys(topic, set.as_deref())).await?;
             if set.is_some() {

@@ -183,7 +183,7 @@ async fn remove(
 }
 
 /// Returns each entry with the type of its policy.
-pub(super) fn entries(user: &UserDetails) -> impl Iterator<Item = (&str, &PolicyEntryInfo)> {
+pub(crate) fn entries(user: &UserDetails) -> impl Iterator<Item = (&str, &PolicyEntryInfo)> {
     user.policies.iter().flat_map(|policy| {
         let name = policy.policy_type.as_deref().unwrap_or(PolicyType::Custom.as_str());
         policy.entries.iter().map(move |entry| (name, entry))

@@ -1,7 +1,6 @@
 //! `mq user`: users, their secrets and their quotas. A generated secret goes to stdout once, and nothing else ever shows one.
 
 mod acls;
-mod manifest;
 mod target;
 
 use std::io::Write;
@@ -15,12 +14,15 @@ use mq_client::ClientError;
 use mq_protocol::body::{Quotas, UserChange, UserInfo};
 use serde_json::Value;
 
+use super::apply::apply_users;
 use crate::options::confirmation::ConfirmationFlag;
 use crate::options::credentials::SavedCredentials;
 use crate::options::time::parse_duration;
 use crate::output::{OutputFormat, OutputTable, note, timestamp};
+pub(super) use acls::entries;
 pub(crate) use acls::{AclCommand, acl};
-use target::{UserEdit, UserTarget, UserTargetOptions};
+use target::UserTargetOptions;
+pub(super) use target::{UserEdit, UserTarget};
 
 /// A longer file is no secret, but a mistake.
 const MAX_SECRET_BYTES: usize = 1024;
@@ -45,7 +47,7 @@ enum UserSubcommand {
         #[command(flatten)]
         secret: SecretSource,
     },
-    /// Creates or changes the users of a JSON file, with their secret keys, access lists and quotas. Other users stay.
+    /// Applies only the users of a file for `mq apply`, also to a stopped store. Other users stay.
     Apply {
         file: PathBuf,
         /// Accept a replaced secret, too, for this long, such as 1h [default: it ends at once].
@@ -108,7 +110,7 @@ pub(crate) async fn user(command: &UserCommand, output: OutputFormat) -> Result<
     match &command.command {
         UserSubcommand::Add { name, is_super, secret } => add(&target, name, *is_super, secret, output).await,
         UserSubcommand::Apply { file, keep } => {
-            manifest::apply(&target, file, keep.unwrap_or_default()).await?.print(output)
+            apply_users(&target, file, keep.unwrap_or_default()).await?.print(output)
         }
         UserSubcommand::List => return list(&target).await?.print(output),
         UserSubcommand::Disable { name } => {
@@ -211,7 +213,7 @@ async fn list(target: &UserTarget) -> Result<OutputTable> {
 
 /// Saves or forgets the credentials of the target's store, if `is_due` says so of the user that is saved now. The change itself is
 /// done by then, so a failure is only a warning.
-fn update_saved_credentials(
+pub(super) fn update_saved_credentials(
     target: &UserTarget,
     user: Option<(&str, &Secret)>,
     is_due: impl FnOnce(Option<&str>) -> bool,
@@ -261,7 +263,7 @@ impl SecretSource {
 }
 
 /// Errors name the file by `description` and not by its path, because a user may have given the secret itself.
-fn read_secret(path: &Path, description: &str) -> Result<Secret> {
+pub(super) fn read_secret(path: &Path, description: &str) -> Result<Secret> {
     let text =
         if path == Path::new("-") { mq_files::read_text_from(std::io::stdin()) } else { mq_files::read_text(path) };
     let text = text.with_context(|| format!("cannot read {description}"))?;

@@ -1,6 +1,7 @@
 //! Where `mq user` and `mq acl` act: in the file of a stopped store, through the server that has a store open, or at the masters
 //! of a cluster. Each command says on stderr which it was.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use mq_protocol::header::ExplainAccess;
 use mq_protocol::ids::UnixMillis;
 
 use crate::commands::admin::ensure_none_absent;
+use crate::options::connection::CommonOptions;
 use crate::options::credentials::{ClientSecurityFlags, with_credentials_hint};
 use crate::options::settings::{self, BrokerConfigOptions};
 use crate::output::{OutputTable, note};
@@ -40,7 +42,7 @@ pub(super) struct UserTargetOptions {
 }
 
 /// A change of a user table, which a file and a broker both take.
-pub(super) enum UserEdit {
+pub(crate) enum UserEdit {
     Create(UserInfo),
     Update(UserInfo),
     Delete(String),
@@ -49,7 +51,7 @@ pub(super) enum UserEdit {
     DeleteAcl { subject: String, policy_type: Option<&'static str>, resource: Option<String> },
 }
 
-pub(super) struct UserTarget {
+pub(crate) struct UserTarget {
     backend: UserBackend,
     /// The store whose saved credentials follow the changes of their user.
     pub(super) credentials_store: Option<PathBuf>,
@@ -84,7 +86,7 @@ impl ClusterMasters {
 }
 
 /// Returns the result of a change. It prints nothing for people, because they have read the report on stderr.
-pub(super) fn change_result(done: &str) -> OutputTable {
+fn change_result(done: &str) -> OutputTable {
     OutputTable::report("", serde_json::json!({ "done": done }))
 }
 
@@ -99,7 +101,7 @@ impl UserTargetOptions {
         let from_environment =
             || std::env::var("NAMESRV_ADDR").ok().filter(|addresses| !addresses.is_empty() && !names_store);
         if let Some(addresses) = self.namesrv.clone().or_else(from_environment) {
-            return self.open_cluster(&addresses).await;
+            return UserTarget::open_cluster(&addresses, self.broker.as_deref(), &self.security).await;
         }
         ensure!(
             self.broker.is_none(),
@@ -132,17 +134,6 @@ impl UserTargetOptions {
         Ok(UserTarget { backend, credentials_store: security_settings.certificate.is_none().then_some(store) })
     }
 
-    async fn open_cluster(&self, addresses: &str) -> Result<UserTarget> {
-        let (security, credentials_store) = self.security.resolve_with_store(addresses).await?;
-        let admin = Admin::new(ClientOptions::new(addresses).security(security))?;
-        let users = admin.users(self.broker.as_deref()).await.map_err(|error| with_credentials_hint(error.into()));
-        let users = users.with_context(|| format!("cannot find the brokers at {addresses}, so nothing was done"))?;
-        let description = format!("in the cluster at {addresses}");
-        let cluster = if users.changes_all_brokers().await { ClusterMasters::read(admin).await? } else { None };
-        let backend = UserBackend::Brokers { open_brokers: users.open_brokers().await, cluster, users, description };
-        Ok(UserTarget { backend, credentials_store })
-    }
-
     /// Acts as the server's own node. Whoever can read its key could also edit its files.
     async fn open_running(&self, store: &Path) -> Result<UserBackend> {
         let endpoint = StoreEndpoint::read(store)?;
@@ -162,15 +153,31 @@ impl UserTargetOptions {
 }
 
 impl UserTarget {
+    /// Acts on all brokers of a cluster.
+    pub(crate) async fn connect(options: &CommonOptions) -> Result<Self> {
+        Self::open_cluster(&options.namesrv, None, &options.security).await
+    }
+
+    async fn open_cluster(addresses: &str, broker: Option<&str>, flags: &ClientSecurityFlags) -> Result<Self> {
+        let (security, credentials_store) = flags.resolve_with_store(addresses).await?;
+        let admin = Admin::new(ClientOptions::new(addresses).security(security))?;
+        let users = admin.users(broker).await.map_err(|error| with_credentials_hint(error.into()));
+        let users = users.with_context(|| format!("cannot find the brokers at {addresses}, so nothing was done"))?;
+        let description = format!("in the cluster at {addresses}");
+        let cluster = if users.changes_all_brokers().await { ClusterMasters::read(admin).await? } else { None };
+        let backend = UserBackend::Brokers { open_brokers: users.open_brokers().await, cluster, users, description };
+        Ok(Self { backend, credentials_store })
+    }
+
     /// Applies a change, and reports it as `done`.
-    pub(super) async fn edit(&self, edit: &UserEdit, done: &str) -> Result<OutputTable> {
+    pub(crate) async fn edit(&self, edit: &UserEdit, done: &str) -> Result<OutputTable> {
         let brokers = self.apply(edit).await?;
         self.report(done, &brokers);
         Ok(change_result(done))
     }
 
     /// Applies a change without a report, and returns where it did.
-    pub(super) async fn apply(&self, edit: &UserEdit) -> Result<Vec<(String, ())>> {
+    pub(crate) async fn apply(&self, edit: &UserEdit) -> Result<Vec<(String, ())>> {
         let brokers = match &self.backend {
             UserBackend::File(store) => {
                 if !matches!(edit, UserEdit::Create(_)) {
@@ -189,7 +196,7 @@ impl UserTarget {
     }
 
     /// Returns what each broker has added and skipped.
-    pub(super) async fn import(&self, table: &UserTable) -> Result<Vec<(String, ImportedUsers)>> {
+    pub(crate) async fn import(&self, table: &UserTable) -> Result<Vec<(String, ImportedUsers)>> {
         let brokers = match &self.backend {
             UserBackend::File(store) => in_store(store, edit_user_table(store, |own| own.import(table))?),
             UserBackend::Brokers { users, .. } => responses(users.import_users(&table.to_json()).await)?,
@@ -202,13 +209,41 @@ impl UserTarget {
 
     /// Returns each user with the broker that has it, or only the user with this name.
     pub(super) async fn users(&self, name: Option<&str>) -> Result<Vec<(String, UserDetails)>> {
-        let brokers: Vec<(String, Vec<UserDetails>)> = match &self.backend {
-            UserBackend::File(store) => in_store(store, read(store)?.users().map(|user| user.details(now())).collect()),
-            UserBackend::Brokers { users, .. } => responses(users.list_user_details(name).await)?,
-        };
+        let brokers = self.list(name).await?;
         let rows =
             brokers.into_iter().flat_map(|(broker, users)| users.into_iter().map(move |user| (broker.clone(), user)));
         Ok(rows.filter(|(_, user)| name.is_none_or(|name| name == user.username)).collect())
+    }
+
+    /// Returns the users of each broker by name. A store that does not exist yet has none.
+    pub(crate) async fn tables(&self) -> Result<BTreeMap<String, BTreeMap<String, UserDetails>>> {
+        let brokers = match &self.backend {
+            UserBackend::File(store) if !store.is_dir() => in_store(store, Vec::new()),
+            _ => self.list(None).await?,
+        };
+        let mut tables = BTreeMap::new();
+        for (broker, users) in brokers {
+            let by_name: BTreeMap<_, _> = users.into_iter().map(|user| (user.username.clone(), user)).collect();
+            tables.insert(broker, by_name);
+        }
+        Ok(tables)
+    }
+
+    async fn list(&self, filter: Option<&str>) -> Result<Vec<(String, Vec<UserDetails>)>> {
+        match &self.backend {
+            UserBackend::File(store) => {
+                Ok(in_store(store, read(store)?.users().map(|user| user.details(now())).collect()))
+            }
+            UserBackend::Brokers { users, .. } => responses(users.list_user_details(filter).await),
+        }
+    }
+
+    /// Returns the brokers that had no registered master when the target was opened.
+    pub(crate) fn absent_brokers(&self) -> &[String] {
+        match &self.backend {
+            UserBackend::Brokers { cluster: Some(cluster), .. } => &cluster.absent,
+            _ => &[],
+        }
     }
 
     pub(super) async fn explain(&self, query: &ExplainAccess) -> Result<Vec<(String, AccessExplanation)>> {
@@ -219,7 +254,7 @@ impl UserTarget {
     }
 
     /// Fails if a broker has missed the changes. A command calls this last, so that a new secret is not lost.
-    pub(super) async fn ensure_complete(&self) -> Result<()> {
+    pub(crate) async fn ensure_complete(&self) -> Result<()> {
         let UserBackend::Brokers { cluster: Some(cluster), .. } = &self.backend else { return Ok(()) };
         ensure_none_absent(&cluster.absent)?;
         // Check again, because a master may have left during the change. A failed query is ignored: a caller that has
@@ -228,7 +263,7 @@ impl UserTarget {
     }
 
     /// Says where the commands act.
-    pub(super) fn description(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         match &self.backend {
             UserBackend::File(store) => format!("in the files of {}, on which no server runs", store.display()),
             UserBackend::Brokers { description, .. } => description.clone(),
