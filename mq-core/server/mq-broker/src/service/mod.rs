@@ -11,6 +11,7 @@ pub(crate) mod catalog;
 mod cluster;
 mod commit;
 mod completion;
+mod delivery_states;
 mod front_end;
 mod hold;
 mod lite;

@@ -105,6 +105,8 @@ operations! {
     EarliestStoreTime:        Metadata[Sub|Get],         Any,           None,       false,     true;
     OffsetByTime:             Metadata[Sub|Get],         Any,           Leadership, false,     true;
     FindMessages:             Topic[Sub|Get],            Any,           Leadership, false,     true;
+    // It searches only the topics in which the caller may find messages.
+    FindTopicsOfKey:          Authenticated,             Any,           Leadership, false,     true;
 
     // A slave's next copy of its master's tables would undo these. A topic that does not exist yet needs Create.
     PutTopics:                Topic[Create|Update],      Master,        Tables,     false,     true;

@@ -189,7 +189,7 @@ impl Service {
     }
 }
 
-fn describe_pop(
+pub(super) fn describe_pop(
     broker: &Broker,
     group_queue: &GroupQueue,
     offset: QueueOffset,

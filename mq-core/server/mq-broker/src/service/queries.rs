@@ -2,10 +2,11 @@
 //! position.
 
 use bytes::Bytes;
+use mq_protocol::body::KeyTopicsQuery;
 use mq_protocol::header::{QueryMessage, SearchOffset};
 use mq_protocol::ids::{LogOffset, QueueId, QueueOffset, UnixMillis};
 use mq_protocol::message_id::parse_offset_id;
-use mq_protocol::properties::name;
+use mq_protocol::properties::{MAX_PROPERTIES_BYTES, name};
 use mq_protocol::record::StoredMessage;
 use mq_protocol::{ByteString, record, topic};
 use mq_store::{BoundaryType, KeyQueryResult, QueryKeyKind, TimeWindow};
@@ -13,10 +14,10 @@ use mq_store::{BoundaryType, KeyQueryResult, QueryKeyKind, TimeWindow};
 use super::access::{read_before_authorization, with_authorized_message};
 use super::completion::{after_read, ready, when_read};
 use super::{Completion, Operation, PendingResult, Service};
-use crate::broker::{Broker, Log, Target};
+use crate::broker::{Broker, Log, LogRead, Target};
 use crate::control::RECORDS;
 use crate::delivery::deleted_copies::WAITING_TOPICS;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, ErrorKind};
 use crate::peers::connection::Connection;
 
 /// `maxMsgsNumBatch` and `defaultQueryMaxNum`.
@@ -88,6 +89,31 @@ impl Service {
                     ready(KeyQueryResult { records: filter_by_real_topic(broker, &caller, found.records)?, ..found })
                 })
             }))
+        })
+    }
+
+    /// Returns the topics in which [`Service::query_messages`] may find the key. It also returns those that the caller may not
+    /// search, whatever they have, and those whose search needs the archive or fails.
+    pub fn topics_of_key(&self, from: &Connection, query: KeyTopicsQuery) -> PendingResult<'_, Vec<String>> {
+        let caller = from.clone();
+        self.run_blocking(from, Operation::FindTopicsOfKey, move |broker| {
+            let KeyTopicsQuery { key, mut topics, since } = query;
+            if !broker.settings.config.index_messages {
+                return Err(BrokerError::not_indexed());
+            }
+            if topics.len() > KeyTopicsQuery::MAX_TOPICS || key.len() > MAX_PROPERTIES_BYTES {
+                let limit = KeyTopicsQuery::MAX_TOPICS;
+                let reason = format!("a request may have {limit} topics, and a key of {MAX_PROPERTIES_BYTES} bytes");
+                return Err(BrokerError::new(ErrorKind::InvalidArgument, reason));
+            }
+            let window = TimeWindow { from: since, to: UnixMillis(i64::MAX) };
+            let lacks_key = |topic: &str| {
+                let read = broker.log.query(topic, &key, QueryKeyKind::Any, window, MAX_MESSAGES as usize);
+                matches!(read, Ok(LogRead::Local(found)) if found.records.is_empty())
+            };
+            let requirement = Operation::FindMessages.requirement();
+            topics.retain(|topic| !(broker.allows(&caller, requirement, Target::Topic(topic)) && lacks_key(topic)));
+            ready(topics)
         })
     }
 

@@ -102,6 +102,10 @@ pub(crate) fn is_popped(service: &Service, from: &Connection, request: &Command)
     service.is_popped(from, from_json("message position", &request.body)?).and_then(json)
 }
 
+pub(crate) fn delivery_states(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.delivery_states(from, from_json("list of messages", &request.body)?).and_then(json)
+}
+
 pub(crate) fn consumer_connections(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     let ConsumerConnectionList { consumer_group } = request.header()?;
     service.consumer_connections(from, &consumer_group).and_then(json)

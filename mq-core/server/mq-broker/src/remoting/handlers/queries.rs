@@ -1,6 +1,7 @@
 //! The requests that find offsets and messages without consuming them.
 
 use bytes::Bytes;
+use mq_protocol::body::from_json;
 use mq_protocol::command::Command;
 use mq_protocol::header::{
     EarliestStoreTimeResponse, GetEarliestStoreTime, GetMaxOffset, GetMinOffset, OffsetResponse, QueryMessage,
@@ -10,7 +11,7 @@ use mq_protocol::ids::UnixMillis;
 
 use crate::error::BrokerError;
 use crate::peers::connection::Connection;
-use crate::remoting::reply::{HandlerResult, Response, fields};
+use crate::remoting::reply::{HandlerResult, Response, fields, json};
 use crate::service::Service;
 
 pub(crate) fn max_offset(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
@@ -49,6 +50,10 @@ pub(crate) fn by_key(service: &Service, from: &Connection, request: &Command) ->
         let bytes = found.records.iter().map(Bytes::len).sum();
         Ok(Response::success().with_header(&indexed).with_slices(found.records, bytes))
     })
+}
+
+pub(crate) fn topics_of_key(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.topics_of_key(from, from_json("key query", &request.body)?).and_then(json)
 }
 
 pub(crate) fn by_position(service: &Service, from: &Connection, request: &Command) -> HandlerResult {

@@ -165,6 +165,8 @@ pub(super) const BROKER: &[Sample] = &[
     (QUERY_RELAY, GET_GROUP, "", r#"{"group":"packers","clientId":"member","query":"oldestRows"}"#),
     (FORGET_OUTBOX, UPDATE_CLUSTER, "", r#"{"group":"spare","database":"1"}"#),
     (IS_POPPED, GET_GROUP, "", r#"{"group":"packers","topic":"orders"}"#),
+    (GET_DELIVERY_STATES, GET_BOTH, "", r#"{"group":"packers","topic":"orders","messages":[{"offset":0}]}"#),
+    (FIND_TOPICS_OF_KEY, ANY_USER, "", r#"{"key":"key","topics":["orders"]}"#),
     (LIST_STUCK_KEYS, GET_GROUP, "consumerGroup=packers", ""),
     (GET_PARENT_TOPIC_INFO, GET_TOPIC, "topic=orders", ""),
     (GET_LITE_TOPIC_INFO, GET_TOPIC, "parentTopic=orders&liteTopic=one", ""),
