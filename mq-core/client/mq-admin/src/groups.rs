@@ -104,8 +104,17 @@ impl Admin {
 
     /// Returns the settings of a group on each broker.
     pub async fn group(&self, group: &str) -> Result<Vec<(Master, SubscriptionGroupConfig)>, ClientError> {
+        let masters = self.masters().await?;
+        self.group_at(&masters, group).await
+    }
+
+    pub(crate) async fn group_at(
+        &self,
+        masters: &[Master],
+        group: &str,
+    ) -> Result<Vec<(Master, SubscriptionGroupConfig)>, ClientError> {
         let command = Command::request_with(request::GET_SUBSCRIPTIONGROUP_CONFIG, &GroupName { group: group.into() });
-        self.read_all(&command, &[response::SUBSCRIPTION_GROUP_NOT_EXIST]).await
+        self.read_each(masters.to_vec(), &command, &[response::SUBSCRIPTION_GROUP_NOT_EXIST]).await
     }
 
     /// Sets whether a group pulls or pops a topic, for clients that leave this to the brokers.
@@ -128,11 +137,22 @@ impl Admin {
 
     /// Returns the progress of a group, in one topic or in all that it consumes.
     pub async fn progress(&self, group: &str, topic: Option<&str>) -> Result<GroupProgress, ClientError> {
+        let masters = self.masters().await?;
+        self.progress_at(&masters, group, topic).await
+    }
+
+    /// Like [`Admin::progress`], for a caller that asks about many groups and has found the masters once.
+    pub async fn progress_at(
+        &self,
+        masters: &[Master],
+        group: &str,
+        topic: Option<&str>,
+    ) -> Result<GroupProgress, ClientError> {
         let header =
             header::ConsumeStats { consumer_group: group.into(), topic: topic.map(Into::into), topic_list: None };
         let command = Command::request_with(request::GET_CONSUME_STATS, &header);
         let mut progress = GroupProgress::default();
-        for (_, stats) in self.read_all::<ConsumeStats>(&command, &[]).await? {
+        for (_, stats) in self.read_each::<ConsumeStats>(masters.to_vec(), &command, &[]).await? {
             progress.rate += stats.consume_tps;
             progress.lite_parent = progress.lite_parent.or(stats.lite_parent);
             progress.queues.extend(stats.offset_table.into_iter().map(|(queue, offsets)| QueueProgress {
@@ -187,9 +207,19 @@ impl Admin {
         &self,
         group: &str,
     ) -> Result<Vec<(Master, ConsumerConnections)>, ClientError> {
+        let masters = self.masters().await?;
+        self.consumers_at(&masters, group).await
+    }
+
+    pub(crate) async fn consumers_at(
+        &self,
+        masters: &[Master],
+        group: &str,
+    ) -> Result<Vec<(Master, ConsumerConnections)>, ClientError> {
         let header = ConsumerConnectionList { consumer_group: group.into() };
         let command = Command::request_with(request::GET_CONSUMER_CONNECTION_LIST, &header);
-        none_if(response::CONSUMER_NOT_ONLINE, self.read_all(&command, &[response::CONSUMER_NOT_ONLINE]).await)
+        let responses = self.read_each(masters.to_vec(), &command, &[response::CONSUMER_NOT_ONLINE]).await;
+        none_if(response::CONSUMER_NOT_ONLINE, responses)
     }
 
     /// Returns each connected consumer of a group, by its client id, with a broker through which it can be asked.

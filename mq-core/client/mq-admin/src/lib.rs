@@ -6,6 +6,7 @@
 mod brokers;
 mod catalog;
 mod cluster;
+mod concurrency;
 mod controller;
 mod dead_letters;
 mod definitions;
@@ -45,6 +46,7 @@ use serde::de::DeserializeOwned;
 
 pub use brokers::{CleanupResult, CleanupTarget};
 pub use catalog::is_denied_or_unsupported;
+pub use concurrency::concurrently;
 pub use controller::ControllerStatus;
 pub use dead_letters::{DeadLetter, DeadLetterAction, DeadLetterOutcome, DeadLetterPosition, DeadLetterScan};
 pub use groups::{GroupProgress, OffsetResetTarget, QueueOffsetReset, QueueProgress};

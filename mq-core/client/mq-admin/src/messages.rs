@@ -1,9 +1,10 @@
 //! Finds messages: one by its id, several by key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use mq_client::{CallError, ClientError, ReceivedMessage, RouteError, TraceRecord};
+use mq_protocol::body::{KeyTopicsQuery, to_json};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::QueryMessage;
@@ -11,7 +12,7 @@ use mq_protocol::ids::{LogOffset, UnixMillis};
 use mq_protocol::message_id;
 use mq_protocol::topic::is_retry;
 
-use crate::{Admin, Master};
+use crate::{Admin, Master, none_if_unsupported};
 
 /// How many messages of each broker a search by key returns.
 pub(crate) const MAX_RESULTS: usize = 32;
@@ -68,11 +69,36 @@ impl Admin {
         key: &str,
         unique: bool,
     ) -> Result<Vec<ReceivedMessage>, ClientError> {
-        self.messages_by_key_since(topic, key, unique, &SearchStart::default()).await
+        let masters = self.masters().await?;
+        self.messages_by_key_since(&masters, topic, key, unique, &SearchStart::default()).await
+    }
+
+    /// Returns those of these topics in which a search may find the key. Apache's broker and 0.1.0 rule out none.
+    pub(crate) async fn topics_of_key(
+        &self,
+        masters: &[Master],
+        topics: &[String],
+        key: &str,
+        start: &SearchStart,
+    ) -> Result<Vec<String>, ClientError> {
+        let mut found = BTreeSet::new();
+        for master in masters {
+            for part in topics.chunks(KeyTopicsQuery::MAX_TOPICS) {
+                let query =
+                    KeyTopicsQuery { key: key.to_owned(), topics: part.to_vec(), since: start.on(&master.name) };
+                let command = Command::request(request::FIND_TOPICS_OF_KEY).with_body(to_json(&query));
+                match none_if_unsupported(self.read::<Vec<String>>(master, command).await)? {
+                    Some(more) => found.extend(more),
+                    None => return Ok(topics.to_vec()),
+                }
+            }
+        }
+        Ok(found.into_iter().collect())
     }
 
     pub(crate) async fn messages_by_key_since(
         &self,
+        masters: &[Master],
         topic: &str,
         key: &str,
         unique: bool,
@@ -80,9 +106,9 @@ impl Admin {
     ) -> Result<Vec<ReceivedMessage>, ClientError> {
         let mut header = QueryMessage { unique_key_query: unique.then_some(true), ..newest(topic, key, MAX_RESULTS) };
         let mut found = Vec::new();
-        for master in self.masters().await? {
+        for master in masters {
             header.begin_timestamp = start.on(&master.name);
-            match self.query(&master, &header).await {
+            match self.query(master, &header).await {
                 // Callers try every possible name of a retry topic. A broker reads `%RETRY%G_T` as the topic of group
                 // `G_T`, and may deny it to a user of group `G`. So a denial counts only if the topic exists.
                 Err(error) if error.is_denied() && is_retry(topic) => {
@@ -147,17 +173,19 @@ impl Admin {
     /// Returns the trace records in this topic of the messages with this key (of KEYS, or a unique key), in the order
     /// of their times.
     pub async fn traces(&self, trace_topic: &str, key: &str) -> Result<Vec<TraceRecord>, ClientError> {
-        self.traces_since(trace_topic, key, &SearchStart::default()).await
+        let masters = self.masters().await?;
+        self.traces_since(&masters, trace_topic, key, &SearchStart::default()).await
     }
 
     pub(crate) async fn traces_since(
         &self,
+        masters: &[Master],
         trace_topic: &str,
         key: &str,
         start: &SearchStart,
     ) -> Result<Vec<TraceRecord>, ClientError> {
         let mut records = Vec::new();
-        for message in self.messages_by_key_since(trace_topic, key, false, start).await? {
+        for message in self.messages_by_key_since(masters, trace_topic, key, false, start).await? {
             let all = TraceRecord::decode_all(&String::from_utf8_lossy(&message.body));
             records.extend(all.into_iter().filter(|record| record.index_keys().any(|its| its == key)));
         }

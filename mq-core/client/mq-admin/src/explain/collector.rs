@@ -2,22 +2,25 @@
 //! producer group. This file decides the order of those searches.
 
 mod delays;
+mod failures;
 mod groups;
+mod inboxes;
+mod positions;
 mod rejection;
 mod search;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 use std::sync::PoisonError;
 
-use mq_client::{ClientError, ReceivedMessage, TRACE_TOPIC};
+use mq_client::{ClientError, ReceivedMessage};
 use mq_protocol::body::{RelayQuery, TxnState};
 use mq_protocol::ids::UnixMillis;
 use mq_protocol::topic;
 
 use super::facts::{DelayedMessageFacts, GroupFacts, MessageKeyFacts, TransactionFacts};
-use crate::Admin;
-use rejection::none_if_rejected;
+use crate::{Admin, concurrently};
 use search::FactCollector;
 
 /// If the search fails on brokers with an archive, it begins again on their disks alone. All steps after a local record are
@@ -71,19 +74,10 @@ async fn key_facts(collector: &FactCollector<'_>) -> Result<MessageKeyFacts, Cli
     if !transactions.iter().filter(is_committed).all(is_found) {
         (waiting, found) = published(collector, &topics).await?;
     }
-    let ids = transactions.iter().map(|one| &*one.id).chain(found.iter().map(|message| &*message.message_id));
-    let mut traces = BTreeMap::new();
-    for id in ids.collect::<BTreeSet<_>>() {
-        let records =
-            none_if_rejected(admin.traces_since(TRACE_TOPIC, id, &collector.start).await)?.unwrap_or_default();
-        traces.insert(id.to_owned(), records);
-    }
-    let mut groups = BTreeMap::new();
-    let mut messages = Vec::new();
-    for message in &found {
-        let traces = traces.get(&*message.message_id).map_or(&[][..], Vec::as_slice);
-        messages.push(collector.message(message, &waiting, traces, &mut groups).await?);
-    }
+    let mut ids: BTreeSet<String> = transactions.iter().map(|one| one.id.clone()).collect();
+    ids.extend(found.iter().map(|message| message.message_id.to_string()));
+    let traces = collector.traces(ids).await?;
+    let messages = Box::pin(collector.messages(&found, &waiting, &traces)).await?;
     Ok(MessageKeyFacts {
         key: key.to_owned(),
         now,
@@ -108,11 +102,15 @@ async fn published(
     topics: &[String],
 ) -> Result<(Vec<DelayedMessageFacts>, Vec<ReceivedMessage>), ClientError> {
     let waiting = collector.waiting().await?;
-    let mut visible = Vec::new();
-    for topic in topics {
-        visible.extend(collector.search(topic, collector.key, false).await?);
+    let FactCollector { admin, key, masters, start, .. } = collector;
+    let topics =
+        if topics.len() > 1 { admin.topics_of_key(masters, topics, key, start).await? } else { topics.to_vec() };
+    let mut searches = Vec::new();
+    for topic in &topics {
+        searches.push(collector.search(topic, key, false));
     }
-    Ok((waiting, visible))
+    let visible = concurrently(searches).await?;
+    Ok((waiting, visible.into_iter().flatten().collect()))
 }
 
 /// Collects the facts about each group that reads the topic of one stored message.
@@ -123,5 +121,7 @@ pub(super) async fn groups_of(admin: &Admin, message: &ReceivedMessage) -> Resul
         collector.exclude_archives().await?;
     }
     let waiting = collector.waiting().await?;
-    Ok(collector.message(message, &waiting, &[], &mut BTreeMap::new()).await?.groups)
+    let no_traces = BTreeMap::new();
+    let messages = Box::pin(collector.messages(slice::from_ref(message), &waiting, &no_traces)).await?;
+    Ok(messages.into_iter().flat_map(|message| message.groups).collect())
 }

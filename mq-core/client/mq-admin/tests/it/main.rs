@@ -5,6 +5,7 @@
 mod catalog;
 mod comparisons;
 mod dead_letters;
+mod explain;
 mod placements;
 mod replica_groups;
 mod resets;

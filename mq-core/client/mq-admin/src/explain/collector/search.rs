@@ -1,16 +1,16 @@
 //! Searches the brokers' indexes for messages, and knows which part of each log is on disk and which is in the archive.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
-use mq_client::{ClientError, ReceivedMessage};
+use mq_client::{ClientError, ReceivedMessage, TRACE_TOPIC, TraceRecord};
 use mq_protocol::cluster::ClusterView;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 
 use super::rejection::none_if_rejected;
 use crate::messages::{MAX_RESULTS, SearchStart};
-use crate::{Admin, Master, RelaySurvey, RuntimeStats};
+use crate::{Admin, Master, RelaySurvey, RuntimeStats, concurrently};
 
 pub(super) struct FactCollector<'a> {
     pub(super) admin: &'a Admin,
@@ -25,7 +25,8 @@ pub(super) struct FactCollector<'a> {
     pub(super) brokers_with_gaps: BTreeSet<String>,
     pub(super) start: SearchStart,
     pub(super) relays: RelaySurvey,
-    pub(super) inbox_search_ms: AtomicU64,
+    /// How long the relays have searched inboxes. Its lock allows one search at a time, because a busy relay rejects queries.
+    pub(super) inbox_search_time: tokio::sync::Mutex<Duration>,
     pub(super) truncated_topics: Mutex<BTreeSet<String>>,
 }
 
@@ -57,7 +58,7 @@ impl<'a> FactCollector<'a> {
             brokers_with_gaps,
             start: SearchStart::default(),
             relays: RelaySurvey::default(),
-            inbox_search_ms: AtomicU64::new(0),
+            inbox_search_time: tokio::sync::Mutex::default(),
             truncated_topics: Mutex::default(),
         })
     }
@@ -83,13 +84,55 @@ impl<'a> FactCollector<'a> {
         key: &str,
         unique: bool,
     ) -> Result<Vec<ReceivedMessage>, ClientError> {
-        let found = self.admin.messages_by_key_since(topic, key, unique, &self.start).await?;
-        let count_on =
-            |master: &Master| found.iter().filter(|message| message.queue.broker_name == master.name).count();
-        if !unique && self.masters.iter().any(|master| count_on(master) >= MAX_RESULTS) {
+        let found = self.admin.messages_by_key_since(&self.masters, topic, key, unique, &self.start).await?;
+        if !unique && self.is_truncated(&found) {
             self.truncated_topics.lock().unwrap_or_else(PoisonError::into_inner).insert(topic.to_owned());
         }
         Ok(found)
+    }
+
+    /// Returns true if a broker has returned as many messages as it can.
+    fn is_truncated(&self, found: &[ReceivedMessage]) -> bool {
+        let count_on =
+            |master: &Master| found.iter().filter(|message| message.queue.broker_name == master.name).count();
+        self.masters.iter().any(|master| count_on(master) >= MAX_RESULTS)
+    }
+
+    /// Finds the traces of each message with one of these ids.
+    pub(super) async fn traces(
+        &self,
+        ids: BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Vec<TraceRecord>>, ClientError> {
+        let mut searches = Vec::new();
+        for id in ids {
+            searches.push(self.traces_of(id));
+        }
+        Ok(concurrently(searches).await?.into_iter().collect())
+    }
+
+    async fn traces_of(&self, id: String) -> Result<(String, Vec<TraceRecord>), ClientError> {
+        let records = self.admin.traces_since(&self.masters, TRACE_TOPIC, &id, &self.start).await;
+        Ok((id, none_if_rejected(records)?.unwrap_or_default()))
+    }
+
+    /// Finds the copies of each of the key's messages in a topic. A copy has the keys of its message, so one search finds all,
+    /// unless there are too many.
+    pub(super) async fn copies_of_each(
+        &self,
+        topic: &str,
+        messages: &[&ReceivedMessage],
+    ) -> Result<Vec<Vec<ReceivedMessage>>, ClientError> {
+        if messages.len() > 1 {
+            let found = self.admin.messages_by_key_since(&self.masters, topic, self.key, false, &self.start).await?;
+            if !self.is_truncated(&found) {
+                return Ok(messages.iter().map(|message| copies_among(&found, message)).collect());
+            }
+        }
+        let mut all = Vec::new();
+        for message in messages {
+            all.push(self.copies(topic, message).await?);
+        }
+        Ok(all)
     }
 
     /// Finds the copies of a message in a topic. Other messages may have the same id.
@@ -110,4 +153,10 @@ impl<'a> FactCollector<'a> {
     pub(super) fn master_of(&self, message: &ReceivedMessage) -> Option<&Master> {
         self.masters.iter().find(|master| master.name == message.queue.broker_name)
     }
+}
+
+fn copies_among(found: &[ReceivedMessage], message: &ReceivedMessage) -> Vec<ReceivedMessage> {
+    let is_copy =
+        |copy: &&ReceivedMessage| copy.message_id == message.message_id && copy.fingerprint() == message.fingerprint();
+    found.iter().filter(is_copy).cloned().collect()
 }
