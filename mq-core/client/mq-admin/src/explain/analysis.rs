@@ -7,7 +7,7 @@ mod outbox;
 mod tests;
 mod transactions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mq_client::{TraceRecord, Verdict};
@@ -28,6 +28,7 @@ pub(super) fn analyze(facts: &MessageKeyFacts) -> Explanation {
         waiting: Vec::new(),
         missing: Vec::new(),
         unconfirmed_groups: BTreeMap::new(),
+        untroubled: BTreeSet::new(),
     };
     for (database, row) in facts.relays.rows() {
         builder.outbox_row(database, row);
@@ -50,6 +51,11 @@ pub(super) fn analyze(facts: &MessageKeyFacts) -> Explanation {
     for (id, record) in facts.traces.iter().flat_map(|(id, records)| records.iter().map(move |record| (id, record))) {
         let (stage, what) = traced(record, facts, id);
         builder.step(id, record.at(), stage, StepSource::Trace, what);
+        if let Some(group) = record.consumer_group()
+            && builder.untroubled.contains(&(id.clone(), group.to_owned()))
+        {
+            builder.last_step().untroubled_group = Some(group.to_owned());
+        }
     }
     if let Some(error) = &facts.archive_error {
         let why = format!(
@@ -99,6 +105,8 @@ struct ExplanationBuilder<'f> {
     missing: Vec<MissingStep>,
     /// The groups that may have skipped a message, each with the reason why the relays could not search its inbox.
     unconfirmed_groups: BTreeMap<String, Option<String>>,
+    /// Each message's id with the groups that have no problem with it.
+    untroubled: BTreeSet<(String, String)>,
 }
 
 impl ExplanationBuilder<'_> {
@@ -115,6 +123,7 @@ impl ExplanationBuilder<'_> {
             client: None,
             until: None,
             source,
+            untroubled_group: None,
         });
     }
 

@@ -67,6 +67,9 @@ pub struct TimelineStep {
     #[cfg_attr(feature = "schema", schemars(with = "Option<i64>"))]
     pub until: Option<UnixMillis>,
     pub source: StepSource,
+    /// The consumer group that the step is about, if that group has no problem with the message. A view may fold such steps.
+    #[serde(skip)]
+    pub untroubled_group: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

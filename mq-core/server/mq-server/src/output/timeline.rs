@@ -1,9 +1,10 @@
 //! Formats an explanation for a terminal: a table of steps for each message, then the steps that are scheduled, wait or are
-//! missing, and what was not searched. Equal reasons of several messages become one line.
+//! missing, and what was not searched. Equal reasons of several messages become one line, and so do many groups without a
+//! problem.
 
 use std::collections::BTreeSet;
 
-use mq_admin::explain::{Explanation, MissingStep, PendingStep, Stage, StepSource, TimelineStep};
+use mq_admin::explain::{Explanation, MissingStep, PendingStep, Stage, StepDetail, StepSource, TimelineStep};
 use mq_client::UnixMillis;
 
 use super::{OutputTable, layout, print_line, printable, timestamp};
@@ -12,6 +13,10 @@ use super::{OutputTable, layout, print_line, printable, timestamp};
 const SHOWN_ID_CHARS: usize = 8;
 /// A line names at most this many messages; of more it has the number.
 const NAMED_MESSAGES: usize = 3;
+/// With more groups that have no problem with a message, their steps would hide those of the others.
+const MAX_UNFOLDED_GROUPS: usize = 10;
+/// A row of folded groups names this many.
+const NAMED_GROUPS: usize = 3;
 /// Accompanies every mention of a timer, because a paid order that still has its closing timer looks like a mistake.
 pub(crate) const TIMER_RULE: &str = "a timer fires even if it is no longer needed, so its handler must check the state";
 
@@ -23,15 +28,21 @@ pub(crate) fn print(explanation: &Explanation) {
 pub(crate) fn render(explanation: &Explanation, width: usize) -> String {
     let messages: Vec<Vec<&TimelineStep>> = group_by(&explanation.timeline, |step| &step.message).collect();
     let mut sections = Vec::new();
+    let mut has_folded = false;
     for steps in &messages {
-        let table = steps_table(steps).render(width);
+        let folded = fold_groups(steps);
+        has_folded |= folded.len() < steps.len();
+        let table = steps_table(&folded).render(width);
         sections.push(if messages.len() > 1 {
             format!("{}\n{table}\n", heading(explanation, &steps[0].message))
         } else {
             table
         });
     }
-    let conclusions = conclusions(explanation, &TimelineFormatter { messages: messages.len() });
+    let mut conclusions = conclusions(explanation, &TimelineFormatter { messages: messages.len() });
+    if has_folded {
+        conclusions.push("folded: the groups without a problem; --json has each of their steps".to_owned());
+    }
     sections.push(layout::paragraphs(&conclusions, width, "missing: ".len()));
     sections.join("\n")
 }
@@ -64,8 +75,42 @@ fn conclusions(explanation: &Explanation, formatter: &TimelineFormatter) -> Vec<
     lines
 }
 
+/// Returns the steps of one message. If many groups have no problem with it, one step stands for those that may have skipped it,
+/// and one for the others.
+fn fold_groups(steps: &[&TimelineStep]) -> Vec<TimelineStep> {
+    let groups: BTreeSet<&str> = steps.iter().filter_map(|step| step.untroubled_group.as_deref()).collect();
+    if groups.len() <= MAX_UNFOLDED_GROUPS {
+        return steps.iter().copied().cloned().collect();
+    }
+    let unconfirmed: BTreeSet<&str> = steps
+        .iter()
+        .filter(|step| step.detail == Some(StepDetail::MaybeSkipped))
+        .filter_map(|step| step.untroubled_group.as_deref())
+        .collect();
+    let confirmed = &groups - &unconfirmed;
+    let mut shown: Vec<TimelineStep> =
+        steps.iter().copied().filter(|step| step.untroubled_group.is_none()).cloned().collect();
+    shown.extend(folded_step(steps, &confirmed, "handled or not wanted by"));
+    shown.extend(folded_step(steps, &unconfirmed, "acknowledged or skipped by"));
+    shown.sort_by_key(|step| step.at);
+    shown
+}
+
+/// Returns a step that stands for all steps of these groups, at the time of the last one.
+fn folded_step(steps: &[&TimelineStep], groups: &BTreeSet<&str>, outcome: &str) -> Option<TimelineStep> {
+    let last =
+        steps.iter().rfind(|step| step.untroubled_group.as_deref().is_some_and(|group| groups.contains(group)))?;
+    let names = groups.iter().copied().take(NAMED_GROUPS).collect::<Vec<_>>().join(", ");
+    let what = match groups.len().saturating_sub(NAMED_GROUPS) {
+        0 => format!("{outcome} {names}"),
+        more => format!("{outcome} {names} and {more} more"),
+    };
+    let last = TimelineStep::clone(last);
+    Some(TimelineStep { stage: Stage::Delivery, what, client: None, source: StepSource::Broker, ..last })
+}
+
 /// Returns the steps of one message. Equal steps become one row.
-fn steps_table(steps: &[&TimelineStep]) -> OutputTable {
+fn steps_table(steps: &[TimelineStep]) -> OutputTable {
     let dates: BTreeSet<String> = steps.iter().map(|step| timestamp::date(step.at)).collect();
     // If all steps are of one day, its date is the column's title.
     let date = if dates.len() == 1 { dates.first().cloned() } else { None };
@@ -243,6 +288,7 @@ mod tests {
             client: None,
             until: None,
             source: StepSource::Log,
+            untroubled_group: None,
         }
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use mq_admin::{Admin, OffsetResetTarget, SubscriptionGroupConfig};
 use mq_client::{
-    ConsumeAction, ConsumeFrom, Credentials, Filter, Message, Producer, PushConsumer, ReceivedMessage, SecurityOptions,
-    TRACE_TOPIC, TransactionCheck, Verdict,
+    ClientOptions, ConsumeAction, ConsumeFrom, Credentials, Filter, Message, Producer, PushConsumer, ReceivedMessage,
+    SecurityOptions, TRACE_TOPIC, TransactionCheck, UnixMillis, Verdict,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
@@ -125,6 +126,31 @@ fn a_business_key_is_followed_from_its_half_message_to_its_acknowledgement() {
         run_mq(&["explain", "--namesrv", &namesrv, "--key", "order-7", "--topic", "ORDER_PAID"]);
     assert!(success && output.contains("half message") && output.contains("nothing is missing"), "{output}{error}");
     assert!(mq.stop().success());
+}
+
+#[test]
+fn screen_folds_many_groups_without_a_problem_and_names_the_others() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mq = MqProcess::up(directory.path(), &[]);
+    let namesrv = mq.address("name server").to_string();
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        let producer = Producer::builder(&namesrv).build().await.expect("valid");
+        producer.send(Message::new("PAID", "{}").key("order-7")).await.expect("stored");
+        let admin = Admin::new(ClientOptions::new(&namesrv)).expect("valid");
+        let finished = (10..40).map(|number| (format!("g{number}"), OffsetResetTarget::End));
+        for (group_name, to) in finished.chain([("late".to_owned(), OffsetResetTarget::Time(UnixMillis(0)))]) {
+            let group = SubscriptionGroupConfig { group_name, ..Default::default() };
+            admin.put_group(&group).await.expect("created");
+            admin.reset(&group.group_name, "PAID", to).await.expect("moved");
+        }
+    });
+    let (success, screen, error) = run_mq(&["explain", "--namesrv", &namesrv, "order-7"]);
+    assert!(success && screen.lines().count() < 15, "{screen}{error}");
+    let words = screen.split_whitespace().collect::<Vec<_>>().join(" ");
+    for part in ["acknowledged or skipped by g10, g11, g12", "missing: delivery: late has no consumer online"] {
+        assert!(words.contains(part), "{screen}");
+    }
+    assert_eq!(stages(&explain(&mq, "order-7"), "timeline").len(), 31, "JSON has the step of each group");
 }
 
 /// Pops the first message of a topic for an hour, and returns the request that acknowledges it.

@@ -37,10 +37,7 @@ pub(super) fn unsearched(
     unconfirmed_groups: &BTreeMap<String, Option<String>>,
 ) -> Vec<String> {
     let mut places = unsearched_outboxes(facts);
-    for (group, error) in unconfirmed_groups {
-        let reason = error.as_deref().unwrap_or("no consumer or relay reports one");
-        places.push(format!("the inbox of {group}, which may have skipped a message: {reason}"));
-    }
+    places.extend(unsearched_inboxes(unconfirmed_groups));
     for topic in &facts.truncated_topics {
         places.push(format!("older messages in {topic}: a search returns the newest {MAX_RESULTS} of each broker"));
     }
@@ -49,6 +46,25 @@ pub(super) fn unsearched(
     }
     if facts.relays.is_restricted {
         places.push("the topics and relays on which your user lacks Get".to_owned());
+    }
+    places
+}
+
+/// Many groups with the same reason share one entry.
+fn unsearched_inboxes(unconfirmed_groups: &BTreeMap<String, Option<String>>) -> Vec<String> {
+    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (group, error) in unconfirmed_groups {
+        let reason = error.as_deref().unwrap_or("no consumer or relay reports one");
+        by_reason.entry(reason).or_default().push(group.clone());
+    }
+    let mut places = Vec::new();
+    for (reason, groups) in by_reason {
+        if groups.len() > MAX_LISTED_NAMES {
+            places.push(format!("the inboxes of {}, which may have skipped a message: {reason}", list(&groups)));
+        } else {
+            let place = |group: &String| format!("the inbox of {group}, which may have skipped a message: {reason}");
+            places.extend(groups.iter().map(place));
+        }
     }
     places
 }

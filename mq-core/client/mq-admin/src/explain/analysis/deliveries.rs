@@ -26,7 +26,14 @@ impl ExplanationBuilder<'_> {
             if !group.differing_filters.is_empty() {
                 self.step(id, message.stored_at, Stage::Delivery, StepSource::Broker, differing_filters_text(group));
             }
+            let (first_step, problems) = (self.steps.len(), self.missing.len() + self.waiting.len());
             self.group(message, group, traces);
+            if self.missing.len() + self.waiting.len() == problems && is_uneventful(message, group, traces) {
+                self.untroubled.insert((id.clone(), group.group.clone()));
+                for step in &mut self.steps[first_step..] {
+                    step.untroubled_group = Some(group.group.clone());
+                }
+            }
         }
     }
 
@@ -451,6 +458,17 @@ const MAX_COMMIT_DELAY_MS: i64 = 10_000;
 
 /// Keeps the step of a large group readable.
 const MAX_CLIENTS_PER_FILTER: usize = 3;
+
+/// Returns true if the group has finished the message without a failure, or does not want it.
+fn is_uneventful(message: &MessageFacts, facts: &GroupFacts, traces: &[TraceRecord]) -> bool {
+    let is_failure = |record: &TraceRecord| {
+        matches!(record, TraceRecord::Handled { success: false, .. })
+            && record.consumer_group() == Some(facts.group.as_str())
+    };
+    let has_failed = !facts.retries.is_empty() || facts.dead_at.is_some() || traces.iter().any(is_failure);
+    let is_passed = facts.committed.is_some_and(|next| next > message.offset) && !facts.acks_unknown;
+    !has_failed && facts.differing_filters.is_empty() && (is_passed || facts.excluded_by.is_some())
+}
 
 fn differing_filters_text(facts: &GroupFacts) -> String {
     let mut filters = Vec::new();
