@@ -1,6 +1,8 @@
 //! Half messages: lists those without a verdict and the parked ones, shows the history of one, and settles it by hand.
 //! Only Checkback's brokers support these requests.
 
+use std::time::{Duration, Instant};
+
 use mq_client::ClientError;
 use mq_protocol::body::{
     AuditLine, TxnActionRequest, TxnActionResult, TxnDetails, TxnListQuery, TxnPage, TxnResumeAllRequest,
@@ -12,8 +14,35 @@ use mq_protocol::command::Command;
 use crate::{Admin, Master};
 
 impl Admin {
+    /// Returns what one request finds. The broker scans only a part of its list, so an empty page may have a next one.
     pub async fn transactions(&self, broker: &Master, query: &TxnListQuery) -> Result<TxnPage, ClientError> {
         self.read(broker, Command::request(request::TXN_LIST).with_body(to_json(query))).await
+    }
+
+    /// Asks for further pages until the query's limit is reached, the list ends, or `max_time` has passed.
+    pub async fn search_transactions(
+        &self,
+        broker: &Master,
+        query: &TxnListQuery,
+        max_time: Duration,
+    ) -> Result<TxnPage, ClientError> {
+        let started = Instant::now();
+        let mut page = self.transactions(broker, query).await?;
+        while let Some(from) = page.next
+            && page.rows.len() < query.limit
+            && started.elapsed() < max_time
+        {
+            // A broker reads only `limit` parked copies before it filters them.
+            let rest = TxnListQuery { from, limit: TxnListQuery::MAX_ROWS, ..query.clone() };
+            let more = self.transactions(broker, &rest).await?;
+            page.rows.extend(more.rows);
+            page.next = more.next;
+        }
+        if let Some(surplus) = page.rows.get(query.limit) {
+            page.next = if query.parked { surplus.parked } else { surplus.half };
+            page.rows.truncate(query.limit);
+        }
+        Ok(page)
     }
 
     /// Returns a half and its history. `None`: the broker does not know the half, or not any more.

@@ -2,6 +2,8 @@
 //! audit. Only Checkback's broker supports these requests. It checks the confirmation of a transaction, so that it
 //! audits wrong ones too.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::{Extension, Path, Query};
 use mq_admin::{HalfMessageResumeSummary, Master, ParkedHalfMessages, RuntimeStats};
@@ -18,6 +20,9 @@ use crate::console::Console;
 use crate::json_body::JsonBody;
 use crate::problem::{ApiError, ApiResult, ProblemKind, confirmed};
 use crate::tables::{ActionResponse, Page, PageQuery, Table, non_empty};
+
+/// How long a page searches for the matches of a filter, because a browser waits and polls. The next page continues.
+const MAX_SEARCH_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct HalfMessageFilter {
@@ -125,7 +130,8 @@ pub(crate) async fn list(
     let parked = state == Some(HalfMessageListKind::Parked);
     let query =
         TxnListQuery { parked, waiting: parked, from: paging.number()?, limit: paging.limit() as usize, group, topic };
-    let (page, stats) = tokio::try_join!(console.admin.transactions(&master, &query), console.admin.runtime(&master))?;
+    let search = console.admin.search_transactions(&master, &query, MAX_SEARCH_TIME);
+    let (page, stats) = tokio::try_join!(search, console.admin.runtime(&master))?;
     let count = |name| RuntimeStats(&stats).number(name).unwrap_or(0);
     let (pending, waiting) = (count("pendingHalfMessages"), count("parkedHalfMessages"));
     let is_filtered = query.group.is_some() || query.topic.is_some();

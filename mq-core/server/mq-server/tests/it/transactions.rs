@@ -369,3 +369,37 @@ fn the_metrics_port_has_no_transaction_api() {
     assert_eq!(fixture.rows("list")[0]["state"], "open");
     assert!(fixture.mq.stop().success());
 }
+
+#[test]
+fn list_finds_a_match_behind_more_half_messages_than_one_request_scans() {
+    const SENDERS: usize = 100;
+    const OTHERS: usize = 20_100;
+    let directory = tempfile::tempdir().expect("a directory");
+    let mq = MqProcess::up(directory.path(), &[]);
+    let namesrv = mq.address("name server").to_string();
+    let send = async |group: &str, topic: &'static str, count: usize| {
+        let producer = Producer::builder(&namesrv).group(group).send_timeout(TIMEOUT);
+        let producer = producer.checker(async |_: TransactionCheck| Verdict::Unknown).build().await.expect("valid");
+        let mut senders = tokio::task::JoinSet::new();
+        for sender in 0..SENDERS {
+            let producer = producer.clone();
+            senders.spawn(async move {
+                for _ in (sender..count).step_by(SENDERS) {
+                    producer.send_half(Message::new(topic, "{}").check_after(ONE_HOUR)).await.expect("stored");
+                }
+            });
+        }
+        senders.join_all().await;
+    };
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    runtime.block_on(send("others", "OTHER", OTHERS));
+    runtime.block_on(send(GROUP, "ORDER_PAID", 3));
+
+    let list = ["admin", "--namesrv", &namesrv, "--json", "txn", "list", "--group", GROUP, "--limit", "2"];
+    let (success, output, error) = run_mq(&list);
+    assert!(success, "{error}");
+    let pages: Value = serde_json::from_str(&output).expect("JSON");
+    let rows = pages[0]["rows"].as_array().expect("rows");
+    assert_eq!(rows.iter().map(|row| &row["group"]).collect::<Vec<_>>(), [GROUP; 2], "{pages}");
+    assert_eq!(pages[0]["next"], rows[1]["half"].as_u64().expect("a number") + 1, "{pages}");
+}

@@ -5,6 +5,7 @@ mod resume;
 use std::fmt;
 use std::num::ParseIntError;
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand, ValueEnum};
@@ -309,7 +310,7 @@ async fn list(admin: &Admin, options: &TxnListOptions) -> Result<OutputTable> {
     let mut remarks = Vec::new();
     let mut pages = Vec::new();
     for master in admin.masters_named(options.broker.as_deref()).await? {
-        let page = admin.transactions(&master, &query).await?;
+        let page = admin.search_transactions(&master, &query, Duration::MAX).await?;
         pages.push(BrokerTxnPage { broker: master.name.clone(), page: page.clone() });
         page.rows.into_iter().for_each(|half| table.row(row(&master.name, half, now)));
         if let Some(next) = page.next {
