@@ -117,6 +117,21 @@ impl Admin {
         Ok(count)
     }
 
+    /// Returns [`Admin::dead_letter_groups`] without those for which all masters count no open dead letter.
+    pub async fn groups_that_may_have_open_dead_letters(&self) -> Result<Vec<String>, ClientError> {
+        let mut groups = self.dead_letter_groups().await?;
+        let mut open: BTreeMap<String, u64> = BTreeMap::new();
+        for master in self.masters().await? {
+            let list = self.read::<Vec<GroupSummary>>(&master, Command::request(request::LIST_GROUPS)).await;
+            let Some(rows) = none_if_unsupported(list)? else { return Ok(groups) };
+            for row in rows {
+                *open.entry(row.name).or_default() += row.open_dead_letters;
+            }
+        }
+        groups.retain(|group| open.get(group) != Some(&0));
+        Ok(groups)
+    }
+
     /// Adds the members and the age of the lag to a row that lacks them. That takes some requests, so a caller
     /// completes only the rows that it shows.
     pub async fn complete_summary(&self, group: &mut GroupSummary) -> Result<(), ClientError> {

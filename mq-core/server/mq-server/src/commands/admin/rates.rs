@@ -1,7 +1,9 @@
 //! `mq admin topic rates`: messages in and out, by topic and group.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
-use mq_admin::{Admin, Master};
+use mq_admin::{Admin, Master, QueueProgress, concurrently};
 use mq_protocol::body::BrokerStatsData;
 use mq_protocol::topic::is_system_group;
 use serde_json::Value;
@@ -36,35 +38,54 @@ pub(super) async fn table(admin: &Admin, topic: Option<&str>) -> Result<OutputTa
         None => admin.user_topics().await?,
     };
     let masters = admin.masters().await?;
-    let mut table =
-        OutputTable::new(&["topic", "group", "in per second", "in per day", "out per second", "out per day", "lag"]);
-    for topic in topics {
-        let [in_second, in_day] = total_rate(admin, &masters, "TOPIC_PUT_NUMS", &topic).await?.cells();
-        let mut groups = std::collections::BTreeSet::new();
-        for master in &masters {
-            groups.extend(admin.groups_of(master, &topic).await?.into_iter().filter(|group| !is_system_group(group)));
-        }
+    let mut calls = Vec::new();
+    for topic in &topics {
+        calls.push(topic_rate(admin, &masters, topic));
+    }
+    let rates = concurrently(calls).await?;
+    let mut calls = Vec::new();
+    for (topic, (rate, groups)) in topics.iter().zip(&rates) {
         if groups.is_empty() {
-            let none = Value::Null;
-            table.row([topic.into(), none.clone(), in_second, in_day, none.clone(), none.clone(), none]);
-            continue;
+            calls.push(row(admin, &masters, topic, *rate, None));
         }
         for group in groups {
-            let key = format!("{topic}@{group}");
-            let [out_second, out_day] = total_rate(admin, &masters, "GROUP_GET_NUMS", &key).await?.cells();
-            let lag: u64 = admin.progress(&group, Some(&topic)).await?.queues.iter().map(|queue| queue.lag()).sum();
-            table.row([
-                topic.as_str().into(),
-                group.into(),
-                in_second.clone(),
-                in_day.clone(),
-                out_second,
-                out_day,
-                lag.into(),
-            ]);
+            calls.push(row(admin, &masters, topic, *rate, Some(group.as_str())));
         }
     }
+    let rows = concurrently(calls).await?;
+    let mut table =
+        OutputTable::new(&["topic", "group", "in per second", "in per day", "out per second", "out per day", "lag"]);
+    for row in rows {
+        table.row(row);
+    }
     Ok(table)
+}
+
+/// Returns the rate at which a topic gets messages, and the groups that read it.
+async fn topic_rate(admin: &Admin, masters: &[Master], topic: &str) -> Result<(MessageRate, BTreeSet<String>)> {
+    let mut groups: BTreeSet<String> = BTreeSet::new();
+    for master in masters {
+        groups.extend(admin.groups_of(master, topic).await?);
+    }
+    groups.retain(|group| !is_system_group(group));
+    Ok((total_rate(admin, masters, "TOPIC_PUT_NUMS", topic).await?, groups))
+}
+
+async fn row(
+    admin: &Admin,
+    masters: &[Master],
+    topic: &str,
+    rate: MessageRate,
+    group: Option<&str>,
+) -> Result<[Value; 7]> {
+    let [in_second, in_day] = rate.cells();
+    let Some(group) = group else {
+        return Ok([topic.into(), Value::Null, in_second, in_day, Value::Null, Value::Null, Value::Null]);
+    };
+    let key = format!("{topic}@{group}");
+    let [out_second, out_day] = total_rate(admin, masters, "GROUP_GET_NUMS", &key).await?.cells();
+    let lag: u64 = admin.progress_at(masters, group, Some(topic)).await?.queues.iter().map(QueueProgress::lag).sum();
+    Ok([topic.into(), group.into(), in_second, in_day, out_second, out_day, lag.into()])
 }
 
 async fn total_rate(admin: &Admin, masters: &[Master], name: &str, key: &str) -> Result<MessageRate> {

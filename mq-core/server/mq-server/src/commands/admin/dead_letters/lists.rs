@@ -32,7 +32,7 @@ pub(crate) struct ListOptions {
 /// A row for each group with open dead letters; the group with the newest comes first.
 pub(crate) async fn groups(admin: &Admin, flags: &DeadLetterFlags) -> Result<OutputTable> {
     let mut groups = Vec::new();
-    for group in admin.dead_letter_groups().await? {
+    for group in admin.groups_that_may_have_open_dead_letters().await? {
         let errors = summarize(admin, &group, flags).await?;
         let kinds = errors.len();
         let sum = errors.into_iter().reduce(|mut sum, error| {
