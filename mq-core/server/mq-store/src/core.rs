@@ -327,12 +327,14 @@ impl StoreCore {
 
     /// Makes the present end of each queue durable, both in its files and in the list of queues.
     pub(crate) fn save_queues(&self) -> Result<(), DiskError> {
+        self.try_save_queues().map(drop)
+    }
+
+    /// Like [`Self::save_queues`], and returns false if the list was not written.
+    pub(crate) fn try_save_queues(&self) -> Result<bool, DiskError> {
         let _turn = self.saving_queues.lock();
         let list = SavedQueueList::from_queues(&self.queues);
-        if self.settle()? {
-            list.save(self.queues.backend());
-        }
-        Ok(())
+        Ok(self.settle()? && list.save(self.queues.backend()))
     }
 
     /// Runs one round of checksums behind the durable mark. Returns true if there is more to do.

@@ -35,6 +35,7 @@ mod recovery;
 mod replication;
 mod reserve;
 mod retention;
+mod retirement;
 mod segments;
 mod skipped_ranges;
 mod store;

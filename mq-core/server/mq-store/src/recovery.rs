@@ -76,6 +76,7 @@ pub(crate) fn recover(backend: &Arc<dyn Backend>, options: &StoreOptions) -> Res
     let (queues, scan) = loop {
         let queues = QueueTable::new(QueueFilePool::new(backend.clone(), options.queue_file_entries, !last_run.clean));
         queues.load(from.0, segments.min().0)?;
+        queue_list.resume_retired(&queues)?;
         let missing = queue_list.missing(&queues);
         if let Some(queue) = missing.first()
             && from > segments.min()

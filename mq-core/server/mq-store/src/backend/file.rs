@@ -77,6 +77,13 @@ impl Backend for FileBackend {
         fs::remove_file(self.root.join(path))
     }
 
+    fn remove_empty_directory(&self, directory: &str) -> io::Result<()> {
+        match fs::remove_dir(self.root.join(directory)) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => Ok(()),
+            removed => removed,
+        }
+    }
+
     fn sync_directory(&self, directory: &str) -> io::Result<()> {
         fs::File::open(self.root.join(directory))?.sync_all()
     }

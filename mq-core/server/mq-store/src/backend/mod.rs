@@ -81,6 +81,11 @@ pub trait Backend: Send + Sync {
     fn list(&self, directory: &str) -> io::Result<Vec<DirEntry>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, path: &str) -> io::Result<()>;
+    /// Removes a directory if it exists and is empty. A backend may keep it, because an empty directory means nothing.
+    fn remove_empty_directory(&self, directory: &str) -> io::Result<()> {
+        let _ = directory;
+        Ok(())
+    }
     /// Makes creations, renames and removals in the directory survive a power cut.
     fn sync_directory(&self, directory: &str) -> io::Result<()>;
     /// Makes everything survive a power cut with one call, where single syncs would be too many.

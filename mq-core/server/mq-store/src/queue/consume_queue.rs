@@ -45,6 +45,8 @@ struct QueueState {
     tail: VecDeque<QueueEntry>,
     /// Files written since the last sync, by their first index.
     unsynced: Vec<u64>,
+    /// The queue may have no files, so its next write begins with the fillers. See `retirement.rs`.
+    is_retired: bool,
 }
 
 impl QueueState {
@@ -144,8 +146,10 @@ impl ConsumeQueue {
     /// Returns true if no message has expired since [`Self::begin_at`] or offset 0. A filler before the first entry
     /// proves that. If the first entry is at the start of a file, there is no way to tell, and the result is true.
     pub(crate) fn has_first_message(&self) -> Result<bool, DiskError> {
-        let min = self.state.lock().min;
-        if min == self.files.first_of(min) {
+        // The lock keeps the file from being removed.
+        let state = self.state.lock();
+        let min = state.min;
+        if state.is_retired || min == self.files.first_of(min) {
             return Ok(true);
         }
         Ok(self.files.read_one(&self.directory, min - 1)?.is_some_and(|entry| entry.is_filler()))
@@ -176,20 +180,61 @@ impl ConsumeQueue {
     /// Removes all entries and continues at `offset`. Fillers before it let a restart find the offset.
     fn begin_at(&self, offset: QueueOffset) -> Result<(), DiskError> {
         let mut state = self.state.lock();
-        let first = self.files.first_of(offset.0);
-        let fillers = QueueEntry::FILLER.encode().repeat((offset.0 - first) as usize);
+        self.write_fillers(offset.0)?;
+        let unsynced = vec![self.files.first_of(offset.0)];
+        *state = QueueState { min: offset.0, written: offset.0, unsynced, ..QueueState::default() };
+        Ok(())
+    }
+
+    /// Leaves only the file of entry `end`, with fillers before that entry.
+    fn write_fillers(&self, end: u64) -> Result<(), DiskError> {
+        let first = self.files.first_of(end);
+        let fillers = QueueEntry::FILLER.encode().repeat((end - first) as usize);
         // Old fillers are overwritten by fillers, never by zeros: only they show a restart what was deleted.
-        if offset.0 == first {
+        if end == first {
             self.files.cut(&self.directory, first)?;
             self.files.make(&self.directory, first)?;
         } else {
             self.files.make(&self.directory, first)?;
             self.files.write(&self.directory, first, &fillers)?;
-            self.files.cut(&self.directory, offset.0)?;
+            self.files.cut(&self.directory, end)?;
         }
-        self.files.remove_below(&self.directory, offset.0)?;
-        *state = QueueState { min: offset.0, written: offset.0, tail: VecDeque::new(), unsynced: vec![first] };
-        Ok(())
+        self.files.remove_below(&self.directory, end)
+    }
+
+    /// Marks a queue that has files but no messages as retired. Returns false for any other queue.
+    pub(crate) fn retire(&self) -> bool {
+        let mut state = self.state.lock();
+        let retires = !state.is_retired && state.min > 0 && state.min == state.written && state.min == self.next().0;
+        state.is_retired |= retires;
+        retires
+    }
+
+    /// Takes [`Self::retire`] back, before the files are removed.
+    pub(crate) fn keep_files(&self) {
+        self.state.lock().is_retired = false;
+    }
+
+    /// Returns the offset of the next message, if the queue is retired and still empty.
+    pub(crate) fn retired_at(&self) -> Option<QueueOffset> {
+        let state = self.state.lock();
+        (state.is_retired && state.tail.is_empty()).then_some(QueueOffset(state.written))
+    }
+
+    /// Removes the files and the directory, if the queue is still retired. The caller keeps syncs away.
+    pub(crate) fn remove_retired_files(&self) -> Result<(), DiskError> {
+        let mut state = self.state.lock();
+        if !state.is_retired {
+            return Ok(());
+        }
+        state.unsynced.clear();
+        self.files.remove_all(&self.directory)
+    }
+
+    /// Sets the offset of the next message of a retired queue without files. Only for a start.
+    pub(crate) fn resume_retired(&self, offset: QueueOffset) {
+        *self.state.lock() = QueueState { min: offset.0, written: offset.0, is_retired: true, ..QueueState::default() };
+        self.next.store(offset.0, Ordering::Release);
     }
 
     /// Sets the offset of the next message of a queue without entries. Only for a start.
@@ -305,6 +350,10 @@ impl ConsumeQueue {
         let mut state = self.state.lock();
         if state.tail.is_empty() {
             return Ok(0);
+        }
+        if state.is_retired {
+            self.write_fillers(state.written)?;
+            state.is_retired = false;
         }
         let bytes: Vec<u8> = state.tail.iter().flat_map(QueueEntry::encode).collect();
         let touched = self.files.write(&self.directory, state.written, &bytes)?;

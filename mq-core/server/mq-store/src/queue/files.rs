@@ -20,6 +20,8 @@ pub(crate) struct QueueFilePool {
     /// A message about a file whose length differs from the others.
     damaged: Mutex<Option<String>>,
     open: Mutex<OpenFileCache>,
+    /// Keeps the directory of a topic from being removed while a file is created below it.
+    directories: Mutex<()>,
 }
 
 /// Keyed by path. Evicts the least recently used.
@@ -37,6 +39,7 @@ impl QueueFilePool {
             after_crash,
             damaged: Mutex::default(),
             open: Mutex::new(OpenFileCache::new()),
+            directories: Mutex::default(),
         }
     }
 
@@ -103,6 +106,7 @@ impl QueueFilePool {
     fn open_or_create(&self, path: &str) -> Result<Arc<dyn File>, DiskError> {
         match self.open(path) {
             Err(DiskError::Io { error, .. }) if error.kind() == std::io::ErrorKind::NotFound => {
+                let _steady = self.directories.lock();
                 let made = self.backend.create(path, self.file_bytes(), FileAllocationMode::Sparse);
                 let file = made.at_path(&*self.backend, path)?;
                 self.open.lock().insert(path, file.clone());
@@ -191,6 +195,17 @@ impl QueueFilePool {
             if base / QUEUE_ENTRY_BYTES < self.first_of(index) {
                 self.remove(&format!("{directory}/{}", backend::offset_name(base)))?;
             }
+        }
+        Ok(())
+    }
+
+    /// Removes a queue's files and its directory, and that of its topic if no other queue is left.
+    pub(crate) fn remove_all(&self, directory: &str) -> Result<(), DiskError> {
+        self.remove_below(directory, u64::MAX)?;
+        let _steady = self.directories.lock();
+        let of_topic = directory.rsplit_once('/').map(|(parent, _)| parent);
+        for path in [directory].into_iter().chain(of_topic) {
+            self.backend.remove_empty_directory(path).at_path(&*self.backend, path)?;
         }
         Ok(())
     }

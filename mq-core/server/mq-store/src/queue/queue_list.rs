@@ -5,6 +5,8 @@
 //! 0 magic "CBQUEUE1"    queues, sorted: min u64, next u64, number u32, length u16, topic    CRC-32 of all above u32
 //! ```
 //!
+//! The highest bit of `length` marks a retired queue, which needs no files.
+//!
 //! It is written at the end of each start, at a clean end, and whenever the log alone would no longer show where a
 //! queue ends. The entries that it counts are durable by then. In between, offsets only grow. A start trusts it
 //! together with the durable mark.
@@ -24,6 +26,8 @@ pub(crate) const QUEUE_LIST: &str = "checkback/queues";
 const MAGIC: &[u8; 8] = b"CBQUEUE1";
 /// Room for 100,000 topics with eight queues each. A start reads no more.
 const MAX_BYTES: u64 = 64 << 20;
+/// A topic is the name of a directory, so its length never has this bit.
+const RETIRED: u16 = 1 << 15;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueueListEntry {
@@ -31,6 +35,7 @@ pub(crate) struct QueueListEntry {
     id: QueueId,
     min: QueueOffset,
     next: QueueOffset,
+    is_retired: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -77,11 +82,34 @@ impl SavedQueueList {
         saved.is_ok()
     }
 
-    /// The listed queues that have no files any more.
+    /// The topic and the number of each retired queue.
+    pub(crate) fn retired(&self) -> impl Iterator<Item = (&str, QueueId)> {
+        self.entries().iter().filter(|entry| entry.is_retired).map(|entry| (&*entry.topic, entry.id))
+    }
+
+    /// Continues the numbering of the retired queues, before the log is read.
+    pub(crate) fn resume_retired(&self, queues: &QueueTable) -> Result<(), DiskError> {
+        for entry in self.entries().iter().filter(|entry| entry.is_retired) {
+            let has_directory = queues.get(&entry.topic, entry.id).is_some();
+            let queue = queues.get_or_create(&entry.topic, entry.id);
+            if !queue.has_files() {
+                queue.resume_retired(entry.next);
+                if has_directory {
+                    queue.remove_retired_files()?;
+                }
+            } else if queue.next() < entry.next {
+                // The queue was used again, and a crash has torn its fillers.
+                queues.number_from(queue, entry.next)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The listed queues that need files, and have none any more.
     pub(crate) fn missing(&self, queues: &QueueTable) -> Vec<&QueueListEntry> {
         let is_there =
             |entry: &&QueueListEntry| queues.get(&entry.topic, entry.id).is_some_and(|queue| queue.has_files());
-        self.entries().iter().filter(|entry| !is_there(entry)).collect()
+        self.entries().iter().filter(|entry| !entry.is_retired && !is_there(entry)).collect()
     }
 
     /// Adds entries for lost messages at the end of each queue, because their offsets stay used.
@@ -142,7 +170,7 @@ pub fn saved_queue_offsets(
 impl QueueListEntry {
     fn from_queue(queue: &ConsumeQueue) -> Self {
         let (min, next) = queue.bounds();
-        Self { topic: queue.topic.clone(), id: queue.id, min, next }
+        Self { topic: queue.topic.clone(), id: queue.id, min, next, is_retired: queue.retired_at() == Some(min) }
     }
 }
 
@@ -154,11 +182,12 @@ impl std::fmt::Display for QueueListEntry {
 
 fn encode(entries: &[QueueListEntry]) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    for QueueListEntry { topic, id, min, next } in entries {
+    for QueueListEntry { topic, id, min, next, is_retired } in entries {
         bytes.put_u64(min.0);
         bytes.put_u64(next.0);
         bytes.put_u32(id.0);
-        bytes.put_u16(topic.len() as u16);
+        let mark = if *is_retired { RETIRED } else { 0 };
+        bytes.put_u16(topic.len() as u16 | mark);
         bytes.put_slice(topic.as_bytes());
     }
     let crc = crc32fast::hash(&bytes);
@@ -178,8 +207,9 @@ fn decode(bytes: &[u8]) -> Option<Vec<QueueListEntry>> {
         let next = QueueOffset(rest.try_get_u64().ok()?);
         let id = QueueId(rest.try_get_u32().ok()?);
         let length = rest.try_get_u16().ok()?;
-        let (topic, behind) = rest.split_at_checked(length.into())?;
-        entries.push(QueueListEntry { topic: std::str::from_utf8(topic).ok()?.into(), id, min, next });
+        let (topic, behind) = rest.split_at_checked(usize::from(length & !RETIRED))?;
+        let is_retired = length & RETIRED != 0;
+        entries.push(QueueListEntry { topic: std::str::from_utf8(topic).ok()?.into(), id, min, next, is_retired });
         rest = behind;
     }
     Some(entries)

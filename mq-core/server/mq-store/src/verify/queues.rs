@@ -12,7 +12,7 @@ use crate::backend::{self, Backend};
 use crate::checkpoint::LastShutdownState;
 use crate::error::{DiskError, IoResultPathExt};
 use crate::options::QUEUE_ENTRY_BYTES;
-use crate::queue::{self, QueueEntry};
+use crate::queue::{self, QueueEntry, SavedQueueList};
 use crate::skipped_ranges;
 
 const NOTHING: &str = "an entry points to no record of its queue";
@@ -59,6 +59,13 @@ impl QueueVerifierTable {
                 topics.entry(topic.name.clone()).or_default().insert(id, walk);
             }
         }
+        let saved = SavedQueueList::load(&*backend)?;
+        for (topic, id) in saved.retired() {
+            if let Some(queues) = topics.get_mut(topic) {
+                let walk = queues.entry(id).or_insert_with(|| QueueVerifier::new(topic, id, entries_per_file));
+                walk.is_retired = walk.files.is_empty();
+            }
+        }
         // After a clean end all entries are on disk, whichever program ended.
         let everything = last_run.clean.then_some(LogOffset(u64::MAX));
         let settled = last_run.marks.map(|(_, settled)| settled).or(everything);
@@ -100,6 +107,10 @@ impl QueueVerifierTable {
         let backend = &*self.backend;
         let log_min = self.log_min;
         let walk = queues.entry(queue_id).or_insert_with(|| QueueVerifier::new(topic, queue_id, self.entries_per_file));
+        if walk.is_retired {
+            report.records_without_queue += 1;
+            return Ok(Some(Vec::new()));
+        }
         let Some(missing) = walk.move_to(backend, offset, log_min)? else { return Ok(None) };
         if super::is_below(expected.log_offset, self.settled) {
             report.queue_entries += 1;
@@ -142,6 +153,8 @@ struct QueueVerifier {
     next: Option<u64>,
     /// True while there are only fillers or nothing, as in a deleted topic.
     only_fillers: bool,
+    /// Its files were removed on purpose.
+    is_retired: bool,
     bad: Vec<(Range<u64>, &'static str)>,
 }
 
@@ -156,6 +169,7 @@ impl QueueVerifier {
             chunk: (0, Vec::new()),
             next: None,
             only_fillers: true,
+            is_retired: false,
             bad: Vec::new(),
         }
     }

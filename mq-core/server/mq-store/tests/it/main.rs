@@ -21,6 +21,7 @@ mod pulls;
 mod repair;
 mod replication;
 mod retention;
+mod retirement;
 mod support;
 mod timer;
 mod verify;
