@@ -33,11 +33,13 @@ pub(crate) enum RegistrationDecodeError {
 
 pub(crate) fn read(header: &RegisterBroker, body: &Bytes) -> Result<BrokerRegistration, RegistrationDecodeError> {
     check(header.body_crc32.unwrap_or(0), body)?;
+    let mut removed_topics = Vec::new();
     let (version, topics) = match (body.is_empty(), header.compressed.unwrap_or(false)) {
         (true, _) => (DataVersion::default(), BTreeMap::new()),
         (false, true) => inflate(body)?,
         (false, false) => {
             let body: RegisterBrokerBody = body::from_json("broker registration", body)?;
+            removed_topics = body.removed_topics;
             let table = body.topic_config_serialize_wrapper;
             (table.data_version, table.topic_config_table)
         }
@@ -55,6 +57,7 @@ pub(crate) fn read(header: &RegisterBroker, body: &Bytes) -> Result<BrokerRegist
         timeout: millis(header.heartbeat_timeout_millis),
         version,
         topics,
+        removed_topics,
     })
 }
 

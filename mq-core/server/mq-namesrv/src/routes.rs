@@ -35,6 +35,8 @@ pub(crate) struct BrokerRegistration {
     pub(crate) timeout: Option<Duration>,
     pub(crate) version: DataVersion,
     pub(crate) topics: BTreeMap<String, TopicConfig>,
+    /// The topics that the broker no longer has.
+    pub(crate) removed_topics: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -247,9 +249,16 @@ impl RouteTable {
         self.topics.get(topic).is_some_and(|queues| queues.contains_key(broker))
     }
 
-    /// Adds the topics of a registration. Other topics stay, because single topics are registered as increments.
+    /// Adds and removes the topics that a registration names. Others stay, because single topics are registered as increments.
     fn take_topics(&mut self, registration: &BrokerRegistration) {
         let broker = &registration.broker.name;
+        for topic in &registration.removed_topics {
+            let Some(queues) = self.topics.get_mut(topic) else { continue };
+            self.rows -= usize::from(queues.remove(broker).is_some());
+            if queues.is_empty() {
+                self.topics.remove(topic);
+            }
+        }
         for (topic, config) in &registration.topics {
             let queues = self.topics.entry(topic.clone()).or_default();
             self.rows += usize::from(queues.insert(broker.clone(), queue_data(broker, config)).is_none());

@@ -20,6 +20,7 @@ fn registration(broker: BrokerNodeIdentity, counter: i64, topics: &[&str]) -> Br
             .iter()
             .map(|topic| ((*topic).to_owned(), TopicConfig::new(*topic, 4, perm::READ_WRITE)))
             .collect(),
+        removed_topics: Vec::new(),
     }
 }
 

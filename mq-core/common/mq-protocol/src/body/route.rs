@@ -89,6 +89,9 @@ pub struct KvTable {
 pub struct RegisterBrokerBody {
     pub filter_server_list: Vec<String>,
     pub topic_config_serialize_wrapper: TopicConfigTable,
+    /// Ours, in an increment: the topics of retries and dead letters that the broker has deleted since its last registration.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removed_topics: Vec<String>,
 }
 
 /// Turns `"brokerAddrs":{"0":` into `"brokerAddrs":{0:`. It only handles our own output, where no address contains a

@@ -219,12 +219,13 @@ impl NameServerLink {
         let topics = self.broker.metadata.topics.version();
         let mut accepted = None;
         if let Some(last) = last.take().filter(|last| last.role == role) {
-            let increment = self.registration(role, topics.registration(Some(&last.topics)), true);
+            let removed = topics.group_topics_removed_since(&last.topics);
+            let increment = self.registration(role, topics.registration(Some(&last.topics)), removed, true);
             accepted = Some(client.exchange(increment).await?).filter(|reply| reply.code == response::SUCCESS);
         }
         let response = match accepted {
             Some(response) => response,
-            None => client.call(self.registration(role, topics.registration(None), false)).await?,
+            None => client.call(self.registration(role, topics.registration(None), Vec::new(), false)).await?,
         };
         if let Ok(RegisterBrokerResponse { accepts_increments: Some(true), .. }) = response.header() {
             *last = Some(RegisteredTopics { role, topics });
@@ -290,6 +291,7 @@ impl NameServerLink {
         &self,
         RegistrationRole { broker_id, epoch }: RegistrationRole,
         mut topics: TopicConfigTable,
+        removed_topics: Vec<String>,
         is_increment: bool,
     ) -> Command {
         if let Some(epoch) = epoch {
@@ -298,6 +300,7 @@ impl NameServerLink {
         let body = body::to_json(&RegisterBrokerBody {
             filter_server_list: Vec::new(),
             topic_config_serialize_wrapper: topics,
+            removed_topics,
         });
         let BrokerIdentity { broker_name, broker_addr, cluster_name, .. } = self.registrant.identity.clone();
         let header = RegisterBroker {

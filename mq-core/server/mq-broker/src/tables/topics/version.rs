@@ -29,6 +29,15 @@ impl TopicTableVersion {
         topics.changed_since(&former.contents.by_name).iter().filter_map(|name| self.get(name)).collect()
     }
 
+    /// Returns the topics of retries and dead letters that were deleted since `former`. The broker deletes them with their group,
+    /// so no tool removes their routes.
+    pub(crate) fn group_topics_removed_since(&self, former: &Self) -> Vec<String> {
+        let changed = self.contents.by_name.changed_since(&former.contents.by_name);
+        let mut names: Vec<String> = changed.iter().map(ToString::to_string).collect();
+        names.retain(|name| is_retry_or_dead_letter(name) && self.get(name).is_none());
+        names
+    }
+
     fn denied_for(&self, topic: &str) -> u32 {
         match self.broker_state {
             BrokerState::Removed => perm::READ_WRITE,
