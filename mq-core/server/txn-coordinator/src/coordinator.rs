@@ -382,6 +382,15 @@ impl Coordinator {
         }
     }
 
+    /// Keeps the [`Self::outcomes_by_topic`] of the topics for which `is_kept` returns true.
+    pub fn retain_outcomes(&self, is_kept: impl Fn(&str) -> bool) {
+        for (topic, _) in self.outcomes_by_topic() {
+            if !is_kept(&topic) {
+                self.0.state.lock().outcomes.remove(&topic);
+            }
+        }
+    }
+
     #[must_use]
     pub fn outcome(&self, half: HalfOffset) -> Option<Outcome> {
         self.0.state.lock().engine.outcome(half)

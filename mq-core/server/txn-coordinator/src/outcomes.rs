@@ -63,7 +63,16 @@ impl TransactionStatsByTopic {
         Some(self.topics.len() - 1)
     }
 
-    /// Returns up to `max` topics, beginning with number `from`. Topics keep their numbers.
+    /// Removes a topic. The last one gets its number.
+    pub(crate) fn remove(&mut self, topic: &str) {
+        let Some(index) = self.indexes.remove(topic) else { return };
+        self.topics.swap_remove(index);
+        if let Some((moved, _)) = self.topics.get(index) {
+            self.indexes.insert(moved.clone(), index);
+        }
+    }
+
+    /// Returns up to `max` topics, beginning with number `from`. A removal between two pages may hide a topic, but repeats none.
     pub(crate) fn page(&self, from: usize, max: usize) -> &[(ByteString, TopicTransactionStats)] {
         let rest = self.topics.get(from..).unwrap_or_default();
         &rest[..rest.len().min(max)]

@@ -15,6 +15,7 @@ pub(crate) mod follower;
 mod hand_over;
 mod holders;
 pub(crate) mod housekeeping;
+pub(crate) mod leftovers;
 pub(crate) mod lite;
 mod metrics;
 mod pins;

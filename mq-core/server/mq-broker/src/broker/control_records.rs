@@ -85,6 +85,19 @@ impl Broker {
         let _ = self.record_snapshot(recorder);
     }
 
+    /// Deletes topics from the table, with the pops of their groups and with what [`Broker::forget_topic`] deletes.
+    pub(crate) fn delete_topics(&self, names: &[String]) -> Result<(), BrokerError> {
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        for name in &names {
+            for group in self.metadata.offsets.groups_of(name) {
+                self.discard_pops(&group, name)?;
+            }
+        }
+        // An error skips no topic, because a repeated request finds only the topics that are still in the table.
+        let forget_all = || names.iter().map(|name| self.forget_topic(name)).fold(Ok(()), Result::and);
+        self.metadata.topics.delete(&names, self.clock.now(), forget_all)
+    }
+
     /// Deletes the messages, offsets and placement of a topic. A master waits until its slaves have the deletion
     /// record. If they take too long, the messages are deleted later.
     pub(crate) fn forget_topic(&self, topic: &str) -> Result<(), BrokerError> {

@@ -171,7 +171,8 @@ impl Broker {
                 gone.iter().for_each(|topic| self.metrics.stats.forget_topic(topic));
             }
             ReplicatedTableName::Groups => {
-                self.metadata.groups.copy_entries(Deserialize::deserialize(entries)?, now)?
+                let gone = self.metadata.groups.copy_entries(Deserialize::deserialize(entries)?, now)?;
+                gone.iter().for_each(|group| self.metrics.stats.forget_group(group));
             }
             other => unreachable!("{other:?} is replayed as a whole"),
         }
@@ -192,7 +193,10 @@ impl Broker {
                 .copy(parse_table(table)?, now)?
                 .iter()
                 .for_each(|gone| self.metrics.stats.forget_topic(gone)),
-            ReplicatedTableName::Groups => _ = self.metadata.groups.copy(parse_table(table)?, now)?,
+            ReplicatedTableName::Groups => {
+                let gone = self.metadata.groups.copy(parse_table(table)?, now)?;
+                gone.iter().for_each(|group| self.metrics.stats.forget_group(group));
+            }
             ReplicatedTableName::RequestModes => self.metadata.request_modes.copy(parse_table(table)?)?,
             ReplicatedTableName::Cluster => self.metadata.cluster.copy(parse_table(table)?)?,
             ReplicatedTableName::QueueLocks => self.leader_state.queue_locks.copy(parse_table(table)?),

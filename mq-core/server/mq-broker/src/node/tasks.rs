@@ -9,8 +9,9 @@ use tracing::error;
 
 use crate::background::registration;
 use crate::background::{
-    archive, checkback, cluster, dead_letters, deletions, drain, expansion, file_roll, housekeeping, lite, rate_claims,
-    rebalance, recording, retention, retry_moves, revival, scheduling, time_series, topic_retention, transactions,
+    archive, checkback, cluster, dead_letters, deletions, drain, expansion, file_roll, housekeeping, leftovers, lite,
+    rate_claims, rebalance, recording, retention, retry_moves, revival, scheduling, time_series, topic_retention,
+    transactions,
 };
 use crate::broker::Broker;
 use crate::notifier::Notifier;
@@ -51,6 +52,7 @@ impl TaskGroup {
         tasks.task("loading and saving of transactions", transactions::run);
         tasks.task("discovery of other masters", cluster::watch_masters);
         tasks.task("housekeeping", housekeeping::run);
+        tasks.task("removal of leftovers", leftovers::run);
         tasks.task("time series of rates and lag", time_series::run);
         tasks.task("retention", retention::run);
         tasks.task("retention of topics", topic_retention::run);

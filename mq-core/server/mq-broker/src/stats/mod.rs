@@ -289,6 +289,8 @@ impl Stats {
     }
 
     pub(crate) fn forget_group(&self, group: &str) {
+        // This topic outlives the group, but its meter counts the group's dead letters.
+        self.forget_topic(&topic::dead_letter_topic(group));
         self.time_series.lock().forget(&TimeSeriesSubject::group(group));
         self.readers.retain(|name, _, _| name != group);
         self.sent_back.retain(|name, _, _| name != group);

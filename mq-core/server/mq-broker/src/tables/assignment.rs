@@ -161,6 +161,18 @@ impl MessageRequestModeTable {
         self.modes.change(|modes| modes.set(mode).map(Some)).map(drop)
     }
 
+    /// Removes the modes of a deleted group.
+    pub(crate) fn remove_group(&self, group: &str) -> Result<(), SetRequestModeError> {
+        if self.of_group(group).is_empty() {
+            return Ok(());
+        }
+        let remove = |modes: &mut MessageRequestModeMap| {
+            modes.retain(|_, name| name != group);
+            Ok(Some(()))
+        };
+        self.modes.change(remove).map(drop)
+    }
+
     /// Makes a slave's modes those of its master.
     pub(crate) fn copy(&self, master: MessageRequestModeMap) -> Result<(), SetRequestModeError> {
         self.modes.change(|modes| Ok((*modes != master).then(|| *modes = master))).map(drop)

@@ -267,6 +267,9 @@ impl GroupTable {
     pub(crate) fn delete(&self, group: &str, now: UnixMillis) -> Result<(), SubscriptionGroupError> {
         self.groups.change(|groups| {
             let removed = groups.by_name.remove(group);
+            if removed.is_some() && groups.forbidden.contains_key(group) {
+                Arc::make_mut(&mut groups.forbidden).remove(group);
+            }
             groups.version = if removed.is_some() { next_version(groups.version, now) } else { groups.version };
             Ok::<_, SubscriptionGroupError>(removed)
         })?;
@@ -293,9 +296,14 @@ impl GroupTable {
     }
 
     /// Like [`Self::copy`], for some groups. `None` stands for a group that the master does not have.
-    pub(crate) fn copy_entries(&self, master: GroupEntries, now: UnixMillis) -> Result<(), SubscriptionGroupError> {
+    pub(crate) fn copy_entries(
+        &self,
+        master: GroupEntries,
+        now: UnixMillis,
+    ) -> Result<Vec<Arc<str>>, SubscriptionGroupError> {
         let master = MasterEntries::Partial(master);
-        self.groups.change(|groups| Ok::<_, SubscriptionGroupError>(groups.copy_from(master, now))).map(drop)
+        let gone = self.groups.change(|groups| Ok::<_, SubscriptionGroupError>(groups.copy_from(master, now)))?;
+        Ok(gone.unwrap_or_default())
     }
 
     /// Adds another broker's groups and their restrictions. A group that has other than the default settings here keeps

@@ -48,12 +48,10 @@ pub(super) async fn copy_groups(broker: &Arc<Broker>, master: &mut MasterClient)
     let groups = master.table(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG).await?;
     change_tables(broker, move |broker| {
         // If the master has kept the offsets of a deleted group, they are copied again.
-        broker
-            .metadata
-            .groups
-            .copy(groups, broker.clock.now())?
-            .iter()
-            .for_each(|group| broker.metadata.offsets.forget_group(group));
+        for group in broker.metadata.groups.copy(groups, broker.clock.now())? {
+            broker.metadata.offsets.forget_group(&group);
+            broker.metrics.stats.forget_group(&group);
+        }
         Ok(())
     })
     .await;

@@ -66,6 +66,16 @@ impl PopCounterTable {
 }
 
 impl PopState {
+    /// Keeps the counters for whose topic and group `is_kept` returns true.
+    pub(crate) fn retain_counters(&self, is_kept: impl Fn(&str, &str) -> bool) {
+        // Pops do not wait for the look-ups.
+        let mut pairs: Vec<(ByteString, ByteString)> = self.counters.0.lock().keys().cloned().collect();
+        pairs.retain(|(topic, group)| !is_kept(topic, group));
+        for pair in &pairs {
+            self.counters.0.lock().remove(pair);
+        }
+    }
+
     /// Reads the first unread record of each revive queue.
     pub(crate) fn stats(&self, now: UnixMillis) -> PopStats {
         let (next, checkpoints) = {

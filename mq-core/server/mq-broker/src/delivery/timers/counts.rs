@@ -81,6 +81,10 @@ impl TimerMetricsTable {
         self.counters.get_mut(topic)
     }
 
+    pub(crate) fn retain_counters(&mut self, is_kept: impl Fn(&str) -> bool) {
+        self.counters.retain(|topic, _| is_kept(topic));
+    }
+
     pub(crate) fn topic_stats(&self) -> Vec<(String, TimerStats)> {
         let stats = |topic_counters: &TopicTimerCounters| TimerStats {
             linked: topic_counters.linked,

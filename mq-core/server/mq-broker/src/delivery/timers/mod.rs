@@ -165,6 +165,11 @@ impl SharedTimerIndex {
         self.counts.lock().topic_stats()
     }
 
+    /// Keeps the [`Self::topic_stats`] of the topics for which `is_kept` returns true.
+    pub(crate) fn retain_counters(&self, is_kept: impl Fn(&str) -> bool) {
+        self.counts.lock().retain_counters(is_kept);
+    }
+
     pub(crate) fn behind(&self, now: UnixMillis) -> TimerLag {
         let progress = *self.progress.lock();
         let index = self.index.lock();

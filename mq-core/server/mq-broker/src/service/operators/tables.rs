@@ -289,8 +289,9 @@ pub(crate) fn delete_group(broker: &Broker, group: &str, with_offsets: bool) -> 
         for topic in broker.metadata.offsets.topics_of(group) {
             broker.discard_pops(group, &topic)?;
         }
-        delete_topics(broker, &broker.retry_topics(group))?;
+        broker.delete_topics(&broker.retry_topics(group))?;
         broker.metadata.offsets.forget_group(group);
+        broker.metadata.request_modes.remove_group(group)?;
     }
     dismiss_group(broker, group)
 }
@@ -318,7 +319,7 @@ fn unsubscribe(broker: &Broker, by: &str, group: &str, topic: &str) -> Result<()
     let entry = AuditEntry::new("unsubscribe group", group).with_change(topic);
     broker.audit(by, &entry).map_err(|error| BrokerError::not_audited(&error))?;
     broker.discard_pops(group, topic)?;
-    delete_topics(broker, &broker.pop_retry_topics(group, topic))?;
+    broker.delete_topics(&broker.pop_retry_topics(group, topic))?;
     // Otherwise a restart would derive the offsets again from the records of recent pops.
     broker.delivery.pops.note_progress(offsets);
     for queue in offsets.queue_offsets(group, topic).into_keys() {
@@ -332,21 +333,9 @@ fn unsubscribe(broker: &Broker, by: &str, group: &str, topic: &str) -> Result<()
 pub(crate) fn delete_topic(broker: &Broker, topic: &str) -> Result<(), BrokerError> {
     let groups = broker.metadata.offsets.groups_of(topic);
     let retries = groups.iter().flat_map(|group| broker.pop_retry_topics(group, topic));
-    delete_topics(broker, &retries.chain([topic.to_owned()]).collect::<Vec<_>>())?;
+    broker.delete_topics(&retries.chain([topic.to_owned()]).collect::<Vec<_>>())?;
     dismiss_topic(broker, &broker.groups_with_dead_letter_topic(), topic);
     Ok(())
-}
-
-fn delete_topics(broker: &Broker, names: &[String]) -> Result<(), BrokerError> {
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    for name in &names {
-        for group in broker.metadata.offsets.groups_of(name) {
-            broker.discard_pops(&group, name)?;
-        }
-    }
-    // An error skips no topic, because a repeated request finds only the topics that are still in the table.
-    let forget_all = || names.iter().map(|name| broker.forget_topic(name)).fold(Ok(()), Result::and);
-    broker.metadata.topics.delete(&names, broker.clock.now(), forget_all)
 }
 
 fn put_topics(

@@ -36,7 +36,7 @@ pub(super) fn all(broker: &Broker) -> Vec<MetricFamily> {
     families.extend(groups::expiry(broker));
     families.extend(groups::held(broker));
     families.push(groups::open_dead_letters(broker));
-    families.extend(timers::timers(&broker.log.store, &broker.delivery, &*broker.clock));
+    families.extend(timers::timers(&broker.log.store, &broker.metadata.topics, &broker.delivery, &*broker.clock));
     families.extend(pops::pops(&broker.delivery.pops, &*broker.clock));
     families.extend(extensions::transactions(&broker.transactions));
     families.extend(extensions::storage(

@@ -10,12 +10,18 @@ use super::{gauge_family, label, on_disk};
 use crate::background::metrics::{Labels, MetricFamily, MetricKind};
 use crate::broker::PopAndDelayState;
 use crate::delivery::timers::{QUEUE, SharedTimerIndex};
+use crate::tables::topics::TopicTable;
 
 /// Returns nothing if timers are switched off.
-pub(super) fn timers(store: &Store, delivery: &PopAndDelayState, clock: &dyn Clock) -> Vec<MetricFamily> {
+pub(super) fn timers(
+    store: &Store,
+    topics: &TopicTable,
+    delivery: &PopAndDelayState,
+    clock: &dyn Clock,
+) -> Vec<MetricFamily> {
     let Ok(timers) = delivery.timers() else { return Vec::new() };
     let mut families = Vec::from(progress(store, timers, clock.now()));
-    families.extend(by_topic(timers));
+    families.extend(by_topic(timers, topics));
     families
 }
 
@@ -59,10 +65,13 @@ fn with(name: &'static str, value: &str) -> Labels {
     on_disk().into_iter().chain([label(name, value)]).collect()
 }
 
-fn by_topic(timers: &SharedTimerIndex) -> [MetricFamily; 4] {
+fn by_topic(timers: &SharedTimerIndex, topics: &TopicTable) -> [MetricFamily; 4] {
     let mut waiting = gauge_family("rocketmq_timing_messages", "Messages that wait for their time");
     for (topic, counted) in timers.metrics().timing_count {
-        waiting.push(with("topic", &topic), u64::try_from(counted.count).unwrap_or(0));
+        // The timers of a deleted topic stay in the wheel until they are due.
+        if topics.get(&topic).is_some() {
+            waiting.push(with("topic", &topic), u64::try_from(counted.count).unwrap_or(0));
+        }
     }
     let counter = |name, help| MetricFamily::new(MetricKind::Counter, name, help);
     let mut linked = counter("rocketmq_timer_enqueue", "Messages that began to wait for their time");
