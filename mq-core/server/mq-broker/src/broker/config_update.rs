@@ -13,7 +13,8 @@ use mq_store::backend::DiskUsage;
 use tracing::{info, warn};
 
 use crate::config::{
-    BrokerConfig, ConfigError, ConfigWarning, SettingChangePolicy, SettingScope, change_of, java_properties, scope_of,
+    BrokerConfig, BrokerRole, ConfigError, ConfigWarning, SettingChangePolicy, SettingScope, change_of,
+    java_properties, scope_of,
 };
 use crate::tables::config_file::ConfigSaveError;
 use crate::tables::topics::TopicError;
@@ -38,6 +39,15 @@ pub(crate) enum ConfigUpdateError {
     Pinned(String),
     #[error(transparent)]
     Value(#[from] ConfigError),
+    #[error("a tool cannot turn a master into a slave, or back: set brokerRole and brokerId in broker.conf")]
+    SwitchesRole,
+    #[error(
+        "namesrvAddr has none of the present name servers, so tools may not find the broker after a restart: keep one \
+         of them, or change it in broker.conf"
+    )]
+    LeavesNameServers,
+    #[error("metricsPromExporterPort={0}: the broker uses this port already, so it could not start")]
+    PortInUse(u16),
     #[error(
         "minFreeDiskBytes={requested}: {free_bytes} bytes are free now, and a file of the log takes {segment_bytes} of \
          them, so the broker would reject sends, or would remove unread messages with cleanFileForciblyEnable; free \
@@ -85,6 +95,7 @@ pub(crate) fn plan(
     let warnings = config.apply_pairs(pairs.iter().filter(|(key, _)| !current.pinned.contains(key)).cloned())?;
     config.check(disk.limit_bytes)?;
     check_free_space(current, &config, disk)?;
+    check_stays_reachable(current, &config)?;
     let mut remarks = Vec::new();
     for warning in warnings {
         match warning {
@@ -106,6 +117,27 @@ fn check_free_space(current: &BrokerConfig, changed: &BrokerConfig, disk: DiskUs
     let segment_bytes = changed.commit_log_segment_bytes;
     if requested > current.live.min_free_disk_bytes && !disk.has_room(segment_bytes, requested) {
         return Err(ConfigUpdateError::RemovesMessages { requested, free_bytes: disk.free_bytes(), segment_bytes });
+    }
+    Ok(())
+}
+
+/// Rejects a change that no tool could undo after the next start, because the broker would not start or not be found.
+fn check_stays_reachable(current: &BrokerConfig, changed: &BrokerConfig) -> Result<(), ConfigUpdateError> {
+    let is_slave = |config: &BrokerConfig| !config.replication.in_group && config.replication.role == BrokerRole::Slave;
+    if is_slave(current) != is_slave(changed) {
+        return Err(ConfigUpdateError::SwitchesRole);
+    }
+    let keeps_name_server = current.name_servers.iter().any(|address| changed.name_servers.contains(address));
+    if !current.name_servers.is_empty() && !keeps_name_server {
+        return Err(ConfigUpdateError::LeavesNameServers);
+    }
+    let metrics_port = |config: &BrokerConfig| config.metrics_enabled.then_some(config.metrics_port);
+    let used = [Some(changed.listen_port), Some(changed.port_for_slaves()), changed.port_for_grpc()];
+    if let Some(port @ 1..) = metrics_port(changed)
+        && metrics_port(current) != Some(port)
+        && used.contains(&Some(port))
+    {
+        return Err(ConfigUpdateError::PortInUse(port));
     }
     Ok(())
 }
@@ -212,6 +244,37 @@ mod tests {
     use super::*;
 
     const EMPTY: DiskUsage = DiskUsage { used_bytes: 0, limit_bytes: 100 << 30 };
+
+    /// Plans an update of a master that registers at `a:1`.
+    fn rejection(text: &str) -> Option<ConfigUpdateError> {
+        let mut current = BrokerConfig::default();
+        current.apply("namesrvAddr=a:1").expect("valid");
+        plan(&current, text, EMPTY).err()
+    }
+
+    #[test]
+    fn tool_cannot_make_a_broker_a_replica() {
+        assert!(matches!(rejection("enableControllerMode=true"), Some(ConfigUpdateError::Forbidden(_))));
+    }
+
+    #[test]
+    fn tool_cannot_make_a_master_a_slave() {
+        assert!(matches!(rejection("brokerRole=SLAVE\nbrokerId=1"), Some(ConfigUpdateError::SwitchesRole)));
+        assert!(rejection("brokerRole=SYNC_MASTER").is_none());
+    }
+
+    #[test]
+    fn tool_must_keep_one_name_server() {
+        assert!(matches!(rejection("namesrvAddr=b:1"), Some(ConfigUpdateError::LeavesNameServers)));
+        assert!(rejection("namesrvAddr=a:1;b:1").is_none());
+    }
+
+    #[test]
+    fn tool_cannot_give_the_metrics_a_port_of_the_broker() {
+        let metrics = |port: u16| rejection(&format!("metricsExporterType=PROM\nmetricsPromExporterPort={port}"));
+        assert!(matches!(metrics(10911), Some(ConfigUpdateError::PortInUse(10911))));
+        assert!(metrics(5558).is_none());
+    }
 
     #[test]
     fn update_is_atomic_and_reports_settings_that_need_a_restart() {

@@ -165,6 +165,9 @@ impl From<ConfigUpdateError> for BrokerError {
         let kind = match &error {
             ConfigUpdateError::Forbidden(_) | ConfigUpdateError::Pinned(_) => ErrorKind::PermissionDenied,
             ConfigUpdateError::Value(_)
+            | ConfigUpdateError::SwitchesRole
+            | ConfigUpdateError::LeavesNameServers
+            | ConfigUpdateError::PortInUse(_)
             | ConfigUpdateError::Unknown(_)
             | ConfigUpdateError::TooLarge(_)
             | ConfigUpdateError::RemovesMessages { .. } => ErrorKind::InvalidArgument,

@@ -290,7 +290,7 @@ const REPLICATION: &[Setting] = &[
     ),
     setting("enableDLegerCommitLog", "false", NextStart, &FixedValueSetting(&["false"], NO_DLEDGER))
         .help("The broker does not support DLedger."),
-    setting("enableControllerMode", "false", NextStart, &ConfigField(|c| &mut c.replication.in_group, BoolCodec)).help(
+    setting("enableControllerMode", "false", Never, &ConfigField(|c| &mut c.replication.in_group, BoolCodec)).help(
         "The broker is a replica of a group, which fails over by itself. Its name servers are the controller. \
          `brokerRole`, `brokerId`, `inSyncReplicas`, `minInSyncReplicas` and `slaveReadEnable` have no effect then, \
          and it always flushes synchronously.",

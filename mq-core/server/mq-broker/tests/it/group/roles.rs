@@ -241,7 +241,7 @@ async fn former_master_applies_no_setting_that_waits_for_the_next_start() {
     let group = Group::start("").await;
     let old = group.in_sync(3).await;
     let mut client = group.connect(old).await;
-    let changes = "enableControllerMode=false\ntraceTopicEnable=true\ntransactionCheckMax=7";
+    let changes = "traceTopicEnable=true\ntransactionCheckMax=7";
     call_ok(&mut client, Command::request(request::UPDATE_BROKER_CONFIG).with_body(changes)).await;
     group.transfer(others(old)[0]).await;
     call_ok(&mut client, SendBuilder::to("T").command()).await;
@@ -253,7 +253,7 @@ async fn former_master_applies_no_setting_that_waits_for_the_next_start() {
     assert!(!service.config().trace_topic);
     assert_eq!(service.config().live.transaction_check_max, 7);
     let next = service.settings(&service.connect(group.address(old))).await.unwrap().values;
-    assert_eq!([&next["enableControllerMode"], &next["traceTopicEnable"]], ["false", "true"]);
+    assert_eq!(next["traceTopicEnable"], "true");
 }
 
 mod smoke {
