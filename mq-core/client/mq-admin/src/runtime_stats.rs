@@ -55,6 +55,15 @@ impl<'t> RuntimeStats<'t> {
         self.text("brokerVersionDesc").is_some_and(|version| version.contains("checkback"))
     }
 
+    /// Returns the running value of each setting whose saved change waits for the next start.
+    #[must_use]
+    pub fn settings_until_restart(self) -> BTreeMap<&'t str, &'t str> {
+        self.0
+            .iter()
+            .filter_map(|(name, value)| Some((name.strip_prefix("settingUntilRestart_")?, value.as_str())))
+            .collect()
+    }
+
     /// Returns what the broker says is wrong with it.
     #[must_use]
     pub fn warning(self) -> Option<String> {

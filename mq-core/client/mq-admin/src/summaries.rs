@@ -185,6 +185,8 @@ fn merged(mut rows: Vec<GroupSummary>) -> Vec<GroupSummary> {
             sum.expiring += more.expiring;
             sum.expiring_dead_letters += more.expiring_dead_letters;
             sum.is_throttled |= more.is_throttled;
+            sum.is_paused |= more.is_paused;
+            sum.is_disabled |= more.is_disabled;
             sum.keeps_unfinished &= more.keeps_unfinished;
             add_held(&mut sum.held, std::mem::take(&mut more.held));
         }

@@ -4,16 +4,19 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use mq_admin::{Admin, Master, RuntimeStats};
 use mq_auth::Credentials;
 use mq_client::{ClientError, ClientOptions, SecurityOptions};
 use mq_net::TlsConnector;
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::command_lines::CommandLineFactory;
 use crate::error_text::sentence;
 use crate::problem::{ApiError, ProblemKind, is_denial};
+use crate::seen_nodes::SeenNodes;
 
 /// A broker in trouble is slow, and a change waits for its disk.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,6 +66,7 @@ pub(crate) struct ConsoleInner {
     /// Has the default timeout of three seconds. It is for requests whose failure a page shows as "No response".
     pub(crate) fast_admin: Admin,
     pub(crate) lines: CommandLineFactory,
+    pub(crate) seen_nodes: Mutex<SeenNodes>,
     options: Arc<ConsoleOptions>,
 }
 
@@ -84,7 +88,7 @@ impl Console {
         let admin = Admin::new(ClientOptions { request_timeout: REQUEST_TIMEOUT, ..client.clone() })?;
         let fast_admin = Admin::new(client)?;
         let lines = CommandLineFactory { name_servers: options.name_servers.clone() };
-        Ok(Self(Arc::new(ConsoleInner { admin, fast_admin, lines, options })))
+        Ok(Self(Arc::new(ConsoleInner { admin, fast_admin, lines, seen_nodes: Mutex::default(), options })))
     }
 
     pub(crate) fn setting_doc(&self, key: &str) -> Option<&SettingDoc> {
@@ -101,6 +105,10 @@ impl Console {
 
     pub(crate) async fn is_checkback(&self, master: &Master) -> Result<bool, ClientError> {
         Ok(RuntimeStats(&self.admin.runtime(master).await?).is_checkback())
+    }
+
+    pub(crate) async fn are_checkback(&self, masters: &[Master]) -> Result<bool, ClientError> {
+        Ok(!try_join_all(masters.iter().map(|master| self.is_checkback(master))).await?.contains(&false))
     }
 
     /// Returns the master for one of Checkback's own requests, and the names of all masters. Without a name it prefers

@@ -14,6 +14,7 @@ mod login_limiter;
 mod pages;
 mod problem;
 mod routes;
+mod seen_nodes;
 mod sessions;
 mod state;
 mod tables;

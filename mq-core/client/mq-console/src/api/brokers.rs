@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::{Extension, Path};
-use mq_admin::{Admin, CleanupTarget};
+use mq_admin::{Admin, CleanupTarget, RuntimeStats};
 use mq_client::ClientError;
+use mq_protocol::cluster::{BrokerState, ClusterView};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,7 @@ use crate::console::{Console, SettingEffectTime};
 use crate::error_text;
 use crate::json_body::JsonBody;
 use crate::problem::{ApiError, ApiResult, ProblemKind, confirmed};
+use crate::seen_nodes::NodeIdentity;
 use crate::tables::Table;
 
 pub(super) const RETENTION: &str = "fileReservedTime";
@@ -45,6 +47,8 @@ pub(crate) struct BrokerDetails {
 struct BrokerSettingEntry {
     key: String,
     value: String,
+    /// The value that applies until the next start, if a change waits for it.
+    until_restart: Option<String>,
     default: Option<&'static str>,
     meaning: Option<&'static str>,
     /// The allowed values.
@@ -77,12 +81,39 @@ pub(super) fn number(settings: &BTreeMap<String, String>, key: &str) -> Option<u
     settings.get(key)?.parse().ok()
 }
 
-pub(super) fn table(console: &Console, nodes: Vec<NodeStatus>) -> Table<BrokerNodeRow> {
-    Table { rows: nodes.into_iter().map(|node| node.row).collect(), command: console.lines.admin("cluster list").end() }
+/// Lists the nodes, and as offline those that only this console or the other brokers remember.
+pub(super) fn table(console: &Console, nodes: Vec<NodeStatus>, view: &ClusterView) -> Table<BrokerNodeRow> {
+    let mut rows: Vec<BrokerNodeRow> = nodes.into_iter().map(|node| node.row).collect();
+    let identity = |row: &BrokerNodeRow| NodeIdentity {
+        cluster: row.cluster.clone(),
+        name: row.name.clone(),
+        id: row.id,
+        address: row.address.clone(),
+    };
+    let missing = console.seen_nodes.lock().update(rows.iter().map(identity).collect(), mq_client::now());
+    let state = |name: &str| view.brokers.get(name).map(|record| record.state);
+    let offline = |name: String| BrokerNodeRow { name, is_offline: true, ..BrokerNodeRow::default() };
+    for (NodeIdentity { cluster, name, id, address }, seen_at) in missing {
+        if state(&name) != Some(BrokerState::Removed) {
+            rows.push(BrokerNodeRow { cluster, id, address, seen_at: Some(seen_at.0), ..offline(name) });
+        }
+    }
+    for record in view.members() {
+        if rows.iter().all(|row| row.name != record.name) {
+            rows.push(offline(record.name.clone()));
+        }
+    }
+    for row in &mut rows {
+        row.is_draining = matches!(state(&row.name), Some(BrokerState::Draining | BrokerState::Moved));
+    }
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    Table { rows, command: console.lines.admin("cluster list").end() }
 }
 
 pub(crate) async fn list(Extension(console): Extension<Console>) -> ApiResult<Table<BrokerNodeRow>> {
-    Ok(Json(table(&console, nodes::gather(&console.fast_admin, None).await?.all)))
+    let admin = &console.fast_admin;
+    let (nodes, view) = tokio::try_join!(nodes::gather(admin, None), Box::pin(admin.cluster_view()))?;
+    Ok(Json(table(&console, nodes.all, &view)))
 }
 
 /// Returns the nodes of a broker, with the master first. There is at least one.
@@ -107,25 +138,30 @@ pub(crate) async fn details(
     let settings = console.admin.settings(&shown.target()).await?;
     let file_bytes = number(&settings, FILE_BYTES).filter(|bytes| *bytes > 0);
     let log_bytes = shown.row.store.as_ref().map(|store| store.log_end.saturating_sub(store.log_start));
+    let until_restart = RuntimeStats(&shown.stats).settings_until_restart();
     let setting = |(key, value): (&String, &String)| {
         let doc = if shown.row.checkback { console.setting_doc(key) } else { None };
         BrokerSettingEntry {
             key: key.clone(),
             value: value.clone(),
+            until_restart: until_restart.get(key.as_str()).copied().map(str::to_owned),
             default: doc.map(|doc| doc.default),
             meaning: doc.map(|doc| doc.help),
             expected: doc.map(|doc| doc.expected.clone()),
             change: doc.map(|doc| doc.change),
         }
     };
+    let entries = settings.iter().map(setting).collect();
+    let mut replicas = table(&console, nodes, &ClusterView::default()).rows;
+    replicas.retain(|row| row.name == name);
     let line = |words| console.lines.admin(words).option("broker", &name).end();
     Ok(Json(BrokerDetails {
-        replicas: Table { command: console.lines.admin("cluster status").end(), ..table(&console, nodes) },
+        replicas: Table { rows: replicas, command: console.lines.admin("cluster status").end() },
         files: log_bytes.zip(file_bytes).map(|(log, file)| log.div_ceil(file)),
         file_bytes,
         retention_hours: number(&settings, RETENTION),
         archive_command: console.lines.mq("tier status").option("broker", &name).end(),
-        settings: Table { rows: settings.iter().map(setting).collect(), command: line("broker config") },
+        settings: Table { rows: entries, command: line("broker config") },
         stats: Table {
             rows: shown.stats.into_iter().map(|(name, value)| RuntimeStat { name, value }).collect(),
             command: line("broker status"),

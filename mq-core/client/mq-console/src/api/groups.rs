@@ -53,6 +53,29 @@ pub(crate) struct Group {
     dead_letters: u64,
     /// The unread messages and open dead letters that are not kept for the group, and expire soon. Apache's brokers report 0.
     expiring: u64,
+    restriction: Option<GroupRestriction>,
+}
+
+/// What keeps the brokers from delivering to a group at full speed.
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum GroupRestriction {
+    Disabled,
+    Paused,
+    Throttled,
+}
+
+impl GroupRestriction {
+    /// Returns the strongest one.
+    pub(super) fn of(group: &GroupSummary) -> Option<Self> {
+        if group.is_disabled {
+            Some(Self::Disabled)
+        } else if group.is_paused {
+            Some(Self::Paused)
+        } else {
+            group.is_throttled.then_some(Self::Throttled)
+        }
+    }
 }
 
 pub(crate) async fn list(
@@ -76,6 +99,7 @@ pub(crate) async fn list(
     let mut page = paging.cut(groups, console.lines.admin(words).end())?;
     try_join_all(page.rows.iter_mut().map(|group| console.admin.complete_summary(group))).await?;
     Ok(Json(page.map(|group: GroupSummary| Group {
+        restriction: GroupRestriction::of(&group),
         name: group.name,
         members: group.members.unwrap_or(0),
         lag: group.lag,
@@ -89,9 +113,8 @@ pub(crate) async fn list(
 
 /// Returns a group's settings. `None`: no broker has the group.
 async fn settings(console: &Console, group: &str) -> Result<Option<SubscriptionGroupConfig>, ApiError> {
-    let masters = console.masters().await?;
     // Apache's broker creates a group when it is asked for the group's settings.
-    if try_join_all(masters.iter().map(|master| console.is_checkback(master))).await?.contains(&false) {
+    if !console.are_checkback(&console.masters().await?).await? {
         return Ok(console.admin.groups().await?.remove(group));
     }
     match console.admin.group(group).await {

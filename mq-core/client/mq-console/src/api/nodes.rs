@@ -43,6 +43,14 @@ pub(crate) struct BrokerNodeRow {
     pub(super) store: Option<StoreStatus>,
     /// It has no value if the tier is off.
     pub(super) archive: Option<ArchiveStatus>,
+    /// The settings whose saved change waits for the node's next start.
+    pub(super) pending_settings: Vec<String>,
+    /// True from the start of the broker's drain until its removal.
+    pub(super) is_draining: bool,
+    /// True if the name servers no longer list the node. Its address is empty if only other brokers know it.
+    pub(super) is_offline: bool,
+    /// When this console last found an offline node listed.
+    pub(super) seen_at: Option<i64>,
 }
 
 /// What a node knows about its archive in object storage.
@@ -254,6 +262,7 @@ fn with_stats(row: BrokerNodeRow, stats: RuntimeStats<'_>) -> BrokerNodeRow {
         in_today: stats.difference("msgPutTotalTodayMorning", "msgPutTotalTodayNow"),
         out_today: stats.difference("msgGetTotalTodayMorning", "msgGetTotalTodayNow"),
         problem: stats.warning(),
+        pending_settings: stats.settings_until_restart().into_keys().map(str::to_owned).collect(),
         is_reachable: true,
         store: Some(store),
         ..row

@@ -113,7 +113,7 @@ pub(crate) async fn overview(
         timers: total("timerCongestNum"),
         topics,
         groups: groups.map(Vec::len),
-        brokers: brokers::table(&console, facts.nodes),
+        brokers: brokers::table(&console, facts.nodes, &facts.view),
         command: console.lines.admin("broker health").end(),
     }))
 }

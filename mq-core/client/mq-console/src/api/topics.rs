@@ -11,6 +11,7 @@ use mq_protocol::topic::{self, is_system_group};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::groups::GroupRestriction;
 use super::{ConfirmationBody, TopicPath};
 use crate::console::Console;
 use crate::json_body::JsonBody;
@@ -128,6 +129,7 @@ struct TopicQueue {
 struct TopicGroupLag {
     group: String,
     lag: u64,
+    restriction: Option<GroupRestriction>,
 }
 
 pub(crate) async fn details(
@@ -187,10 +189,14 @@ async fn readers(console: &Console, masters: &[Master], topic: &str) -> Result<V
         groups.extend(console.admin.groups_of(master, topic).await?);
     }
     groups.retain(|group| !is_system_group(group));
+    // Apache's brokers report no restrictions, and their summaries take many requests.
+    let summaries =
+        if console.are_checkback(masters).await? { console.admin.group_summaries(masters).await? } else { Vec::new() };
     let mut readers = Vec::new();
     for group in groups.into_iter().take(MAX_ROWS as usize) {
         let lag = console.admin.progress(&group, Some(topic)).await?.queues.iter().map(QueueProgress::lag).sum();
-        readers.push(TopicGroupLag { group, lag });
+        let restriction = summaries.iter().find(|summary| summary.name == group).and_then(GroupRestriction::of);
+        readers.push(TopicGroupLag { group, lag, restriction });
     }
     Ok(readers)
 }

@@ -15,5 +15,6 @@ mod login;
 mod messages;
 mod rates;
 mod search;
+mod states;
 mod test_console;
 mod times;

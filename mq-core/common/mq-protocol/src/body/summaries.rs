@@ -184,6 +184,11 @@ pub struct GroupSummary {
     /// True if the group has a rate or is paused.
     #[serde(skip_serializing_if = "is_default")]
     pub is_throttled: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_paused: bool,
+    /// True if the group's `consumeEnable` is off.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_disabled: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

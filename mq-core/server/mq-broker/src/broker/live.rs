@@ -16,7 +16,9 @@ use super::Broker;
 use super::config_update::{self, ConfigUpdateError, SettingOverridesFile, is_replicated};
 use super::settings::{timer_settings, transaction_schedule};
 use super::shared_settings::{InheritedSettings, SharedSettings};
-use crate::config::{BrokerConfig, ConfigError, LiveConfig, SettingScope, change_of, java_properties, scope_of};
+use crate::config::{
+    BrokerConfig, ConfigError, LiveConfig, SettingChangePolicy, SettingScope, change_of, java_properties, scope_of,
+};
 use crate::tables::audit::AuditEntry;
 use crate::tables::config_file::ConfigFile;
 use crate::tables::topics::next_version;
@@ -64,6 +66,20 @@ impl Settings {
     /// Returns the settings of the next start, for tools only.
     pub(crate) fn next_config(&self) -> BrokerConfig {
         BrokerConfig { live: self.live().clone(), ..BrokerConfig::clone(&self.next.load()) }
+    }
+
+    /// Returns the running values of the settings whose change waits for the next start. One without a value is empty.
+    pub(crate) fn until_restart(&self) -> Vec<(&'static str, String)> {
+        let running = self.config.values();
+        let next = self.next.load().values();
+        let mut waiting = Vec::new();
+        for setting in crate::config::settings() {
+            let value = running.get(setting.key);
+            if setting.change == SettingChangePolicy::NextStart && value != next.get(setting.key) {
+                waiting.push((setting.key, value.cloned().unwrap_or_default()));
+            }
+        }
+        waiting
     }
 
     /// Adds the changes that wait for the next start to the settings of a reopened broker, before it serves tools.

@@ -223,6 +223,9 @@ fn extensions(broker: &Broker, table: &mut RuntimeInfo) {
     if broker.log.archive.is_some() {
         put(table, "tieredStoreLocalReservedTime", broker.settings.config.tier.local_retention.as_secs());
     }
+    for (key, value) in broker.settings.until_restart() {
+        put(table, &format!("settingUntilRestart_{key}"), value);
+    }
     put(table, "maxFilesPerCleaning", retention::MAX_REMOVED_FILES);
     if let Ok(usage) = broker.log.store.disk_usage() {
         let has_room = usage.has_room(broker.log.store.segment_bytes(), broker.settings.live().min_free_disk_bytes);

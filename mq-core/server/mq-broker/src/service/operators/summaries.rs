@@ -93,7 +93,10 @@ fn group(broker: &Broker, name: &str, expiring_until: LogOffset) -> GroupSummary
     let members = broker.peers.clients.consumer(name, |group| group.client_ids().len()).unwrap_or(0);
     let mut summary = GroupSummary { name: name.to_owned(), members: Some(members as u32), ..GroupSummary::default() };
     if let Some(config) = broker.metadata.groups.get(name) {
-        summary.is_throttled = GroupThrottle::from_group(&config, broker.clock.now()).is_active();
+        let throttle = GroupThrottle::from_group(&config, broker.clock.now());
+        summary.is_throttled = throttle.is_active();
+        summary.is_paused = throttle.pause.is_some();
+        summary.is_disabled = !config.consume_enable;
         summary.keeps_unfinished = broker.keeps_unfinished(name);
     }
     let topics = broker.topics_of(name).into_iter();

@@ -1,6 +1,6 @@
 import { Loaded, Page, Pill, useText } from "@checkback/ui";
 import { type Api, api, type Table, useResponse } from "../../api/client";
-import { bytes, count, English, Meter, Name, text } from "../../ui/format";
+import { bytes, count, English, Meter, Name, Time, text } from "../../ui/format";
 import { TablePanel } from "../../ui/tables";
 
 /** From here on a broker removes old files at any hour, unless `diskMaxUsedSpaceRatio` says otherwise. */
@@ -12,7 +12,10 @@ export function Brokers() {
   return (
     <Page
       title={t("Brokers", "Broker")}
-      lead={t("Each master and each replica that the name servers know.", "NameServer 已知的所有主节点和副本。")}
+      lead={t(
+        "Each master and each replica, including those that have stopped lately.",
+        "所有主节点和副本，包括最近停止的节点。",
+      )}
     >
       <Loaded of={live}>{(brokers) => <BrokerTable title={t("All brokers", "全部 Broker")} of={brokers} />}</Loaded>
     </Page>
@@ -30,7 +33,7 @@ export function BrokerTable({ title, of }: { title: string; of: Table<Api["Broke
     <TablePanel
       title={title}
       of={of}
-      id={(broker) => broker.address}
+      id={({ name, address }) => `${name}/${address}`}
       empty={t("No broker has registered with the name servers.", "还没有 Broker 注册到 NameServer。")}
       columns={[
         [
@@ -76,6 +79,7 @@ export function BrokerTable({ title, of }: { title: string; of: Table<Api["Broke
 function Health({ of }: { of: Api["BrokerNodeRow"] }) {
   const t = useText();
   const pill = () => {
+    if (of.isOffline) return <Pill tone="bad">{t("Offline", "离线")}</Pill>;
     if (!of.isReachable) return <Pill tone="bad">{t("No response", "无响应")}</Pill>;
     if (of.store?.isFull) return <Pill tone="bad">{t("Disk full", "磁盘已满")}</Pill>;
     if (of.inSync === false)
@@ -90,7 +94,18 @@ function Health({ of }: { of: Api["BrokerNodeRow"] }) {
   };
   return (
     <>
-      {pill()}
+      {pill()} {of.isDraining && <Pill tone="warn">{t("Draining", "迁出中")}</Pill>}{" "}
+      {of.pendingSettings.length > 0 && (
+        <>
+          <Pill tone="warn">{t("Needs a restart", "待重启")}</Pill>
+          <small>{of.pendingSettings.join(", ")}</small>
+        </>
+      )}
+      {of.seenAt && (
+        <small>
+          {t("Last seen", "最后出现于")} <Time at={of.seenAt} />
+        </small>
+      )}
       {of.problem && (
         <small>
           <English>{of.problem}</English>

@@ -1,4 +1,4 @@
-import { body, useText } from "@checkback/ui";
+import { body, Pill, useText } from "@checkback/ui";
 import { Alert } from "antd";
 import { type Api, api, type Table } from "../../api/client";
 import { BesideApache } from "../../ui/Apache";
@@ -24,7 +24,15 @@ export function Settings({ broker, of }: { broker: string; of: Table<Setting> })
   const { search } = useQuery().query;
   const value = (setting: Setting) => (
     <div className="value">
-      <code>{text(setting.value)}</code>
+      <code>{text(setting.value)}</code>{" "}
+      {setting.untilRestart != null && (
+        <>
+          <Pill tone="warn">{t("Needs a restart", "待重启")}</Pill>
+          <small>
+            {t("until then", "重启前仍为")} {text(setting.untilRestart)}
+          </small>
+        </>
+      )}
       <Default of={setting} />
     </div>
   );

@@ -3,9 +3,10 @@ import { Checkbox } from "antd";
 import { api, usePage } from "../../api/client";
 import { useQuery } from "../../ui/address";
 import { Filter, Tabs } from "../../ui/fields";
-import { AlertCount, age, count, Name } from "../../ui/format";
+import { AlertCount, age, count } from "../../ui/format";
 import { PagePanel } from "../../ui/tables";
 import { PutGroup } from "./changes";
+import { GroupName } from "./GroupName";
 
 export function Groups() {
   const t = useText();
@@ -37,7 +38,7 @@ export function Groups() {
         id={({ name }) => name}
         empty={t("There is no such group.", "没有符合条件的消费组。")}
         columns={[
-          [t("Group", "消费组"), ({ name }) => <Name of="groups" is={name} />],
+          [t("Group", "消费组"), ({ name, restriction }) => <GroupName {...{ name, restriction }} />],
           [t("Members", "成员"), ({ members, lag }) => <Online members={members} lag={lag} />],
           [t("Lag", "堆积"), ({ lag }) => <AlertCount value={lag} tone="warn" />, "right"],
           [t("Longest wait", "最长等待"), ({ waitingSince }) => age(waitingSince), "right"],

@@ -6,6 +6,7 @@ import { address } from "../../ui/address";
 import { AlertCount, count, Name, State, Time, text } from "../../ui/format";
 import { TimeSeries } from "../../ui/TimeSeries";
 import { TablePanel } from "../../ui/tables";
+import { GroupName } from "../groups/GroupName";
 import { Reset } from "../groups/Reset";
 import { DeleteTopic, PutTopic, Send } from "./changes";
 import { KINDS, permission } from "./kinds";
@@ -54,7 +55,7 @@ function Details({ of }: { of: Api["TopicDetails"] }) {
         id={({ group }) => group}
         empty={t("No group reads this topic.", "没有消费组订阅此主题。")}
         columns={[
-          [t("Group", "消费组"), ({ group }) => <Name of="groups" is={group} />],
+          [t("Group", "消费组"), ({ group, restriction }) => <GroupName name={group} restriction={restriction} />],
           [t("Lag", "堆积"), ({ lag }) => <AlertCount value={lag} tone="warn" />, "right"],
           [t("Action", "操作"), ({ group }) => <Reset group={group} topics={[topic]} size="small" />, "right"],
         ]}
