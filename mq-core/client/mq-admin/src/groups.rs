@@ -170,6 +170,7 @@ impl Admin {
     }
 
     /// Returns the store time of the oldest message that a group has not consumed, for each of its queues with a lag.
+    /// Topics on which the user lacks Get are left out.
     pub async fn waiting_since(
         &self,
         group: &str,
@@ -181,7 +182,8 @@ impl Admin {
         for topic in behind.iter().map(|queue| queue.topic.as_str()).collect::<BTreeSet<_>>() {
             let header = header::ConsumeTimeSpan { topic: topic.into(), group: group.into() };
             let command = Command::request_with(request::QUERY_CONSUME_TIME_SPAN, &header);
-            let responses = self.read_all::<ConsumeTimeSpans>(&command, NO_TOPIC).await?;
+            let responses =
+                none_if(response::NO_PERMISSION, self.read_all::<ConsumeTimeSpans>(&command, NO_TOPIC).await)?;
             let now = mq_client::now().0;
             let spans = responses.into_iter().flat_map(|(_, spans)| spans.consume_time_span_set);
             // Apache's broker counts from 1970 if the message is no longer on disk.

@@ -67,6 +67,7 @@ pub(crate) struct ConsoleInner {
     pub(crate) fast_admin: Admin,
     pub(crate) lines: CommandLineFactory,
     pub(crate) seen_nodes: Mutex<SeenNodes>,
+    is_logged_in: bool,
     options: Arc<ConsoleOptions>,
 }
 
@@ -82,13 +83,21 @@ impl Console {
     /// Makes clients that sign with `credentials`, or that do not sign. They take nothing from the environment, where
     /// the credentials of the operator who started the console may be.
     pub(crate) fn new(options: Arc<ConsoleOptions>, credentials: Option<Credentials>) -> Result<Self, ClientError> {
+        let is_logged_in = credentials.is_some();
         let security = options.tls.clone().into_iter().fold(SecurityOptions::default(), SecurityOptions::tls);
         let security = credentials.into_iter().fold(security, SecurityOptions::credentials);
         let client = ClientOptions::new(&options.name_servers).security(security);
         let admin = Admin::new(ClientOptions { request_timeout: REQUEST_TIMEOUT, ..client.clone() })?;
         let fast_admin = Admin::new(client)?;
         let lines = CommandLineFactory { name_servers: options.name_servers.clone() };
-        Ok(Self(Arc::new(ConsoleInner { admin, fast_admin, lines, seen_nodes: Mutex::default(), options })))
+        Ok(Self(Arc::new(ConsoleInner {
+            admin,
+            fast_admin,
+            lines,
+            seen_nodes: Mutex::default(),
+            is_logged_in,
+            options,
+        })))
     }
 
     pub(crate) fn setting_doc(&self, key: &str) -> Option<&SettingDoc> {
@@ -103,8 +112,9 @@ impl Console {
         })
     }
 
+    /// Only Checkback's brokers allow a login. So a user needs no Get on the cluster to learn this.
     pub(crate) async fn is_checkback(&self, master: &Master) -> Result<bool, ClientError> {
-        Ok(RuntimeStats(&self.admin.runtime(master).await?).is_checkback())
+        Ok(self.is_logged_in || RuntimeStats(&self.admin.runtime(master).await?).is_checkback())
     }
 
     pub(crate) async fn are_checkback(&self, masters: &[Master]) -> Result<bool, ClientError> {

@@ -124,6 +124,14 @@ pub(crate) fn is_denial(error: &ClientError) -> bool {
     matches!(error, ClientError::Call(error) if error.code() == Some(response::NO_PERMISSION))
 }
 
+/// Turns a denial into `None`, for a part of a page that the user may lack the right to.
+pub(crate) fn none_if_denied<T>(response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match response {
+        Err(error) if is_denial(&error) => Ok(None),
+        response => response.map(Some),
+    }
+}
+
 /// Rejects an action unless the operator has typed the name of its target.
 pub(crate) fn confirmed(typed: &str, name: &str) -> Result<(), ApiError> {
     if typed == name {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{TopicPath, operator};
 use crate::console::{Console, REQUEST_TIMEOUT};
+use crate::error_text::sentence;
 use crate::json_body::JsonBody;
 use crate::problem::{ApiError, ApiResult, ProblemKind, confirmed};
 use crate::tables::{ActionResponse, Table};
@@ -97,6 +98,8 @@ pub(crate) struct MessageDetails {
     properties: BTreeMap<String, String>,
     command: String,
     track: Table<MessageTrack>,
+    /// The right that the user lacks for the track, which is empty then.
+    track_denial: Option<String>,
 }
 
 pub(super) async fn find(console: &Console, offset_id: &str) -> Result<Option<ReceivedMessage>, ApiError> {
@@ -118,7 +121,10 @@ pub(crate) async fn details(
 ) -> ApiResult<MessageDetails> {
     let message = existing(&console, &offset_id).await?;
     let explain = console.lines.mq("explain").argument(&message.message_id).option("topic", &message.topic).end();
-    let track = Table { rows: console.admin.track(&message).await?, command: explain };
+    let (rows, track_denial) = match console.admin.track(&message).await {
+        Err(error) if error.is_denied() => (Vec::new(), Some(sentence(&error))),
+        rows => (rows?, None),
+    };
     Ok(Json(MessageDetails {
         message: Message::from(&message),
         body: match text_of(&message.body) {
@@ -128,7 +134,8 @@ pub(crate) async fn details(
         is_cut: message.body.len() > SHOWN_BODY_BYTES,
         properties: message.properties.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
         command: console.lines.admin("message get").argument(&offset_id).end(),
-        track,
+        track: Table { rows, command: explain },
+        track_denial,
     }))
 }
 

@@ -1,5 +1,6 @@
 //! What the frame of the pages asks: which cluster this is and who the visitor is. Also the login and the logout.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aide::OperationOutput;
@@ -37,6 +38,8 @@ pub(crate) struct ConsoleInfo {
     checkback: Option<bool>,
     /// The brokers that have no master. All lists and statistics lack their share.
     brokers_without_master: Vec<String>,
+    /// The cluster of each broker that has a master.
+    clusters: BTreeMap<String, String>,
     login: LoginRequirement,
     /// True if the connection has TLS, or comes from the console's machine.
     may_log_in: bool,
@@ -74,12 +77,15 @@ pub(crate) async fn current(
         Some(master) if checks_signatures(admin, master).await.unwrap_or(false) => LoginRequirement::Optional,
         _ => LoginRequirement::Unavailable,
     };
+    let checkback = responses.iter().flatten().map(|stats| RuntimeStats(stats).is_checkback()).max();
     Ok(Json(ConsoleInfo {
         version: env!("CARGO_PKG_VERSION"),
         name_servers: console.lines.name_servers.clone(),
         may_change: visitor.permission == Permission::Change,
-        checkback: responses.iter().flatten().map(|stats| RuntimeStats(stats).is_checkback()).max(),
+        // A user may lack the right to ask, but only Checkback's brokers allow a login.
+        checkback: checkback.or(visitor.user.is_some().then_some(true)),
         brokers_without_master: admin.brokers_without_master().await.unwrap_or_default(),
+        clusters: masters.iter().map(|master| (master.name.clone(), master.cluster.clone())).collect(),
         login,
         may_log_in,
         user: visitor.user,

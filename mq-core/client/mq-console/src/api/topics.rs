@@ -15,7 +15,7 @@ use super::groups::GroupRestriction;
 use super::{ConfirmationBody, TopicPath};
 use crate::console::Console;
 use crate::json_body::JsonBody;
-use crate::problem::{ApiError, ApiResult, ProblemKind, confirmed};
+use crate::problem::{ApiError, ApiResult, ProblemKind, confirmed, none_if_denied};
 use crate::tables::{ActionResponse, MAX_ROWS, Page, PageQuery, Table};
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -128,7 +128,8 @@ struct TopicQueue {
 #[derive(Debug, Serialize, JsonSchema)]
 struct TopicGroupLag {
     group: String,
-    lag: u64,
+    /// It has no value if the user lacks Get on the group.
+    lag: Option<u64>,
     restriction: Option<GroupRestriction>,
 }
 
@@ -194,7 +195,8 @@ async fn readers(console: &Console, masters: &[Master], topic: &str) -> Result<V
         if console.are_checkback(masters).await? { console.admin.group_summaries(masters).await? } else { Vec::new() };
     let mut readers = Vec::new();
     for group in groups.into_iter().take(MAX_ROWS as usize) {
-        let lag = console.admin.progress(&group, Some(topic)).await?.queues.iter().map(QueueProgress::lag).sum();
+        let progress = none_if_denied(console.admin.progress(&group, Some(topic)).await)?;
+        let lag = progress.map(|progress| progress.queues.iter().map(QueueProgress::lag).sum::<u64>());
         let restriction = summaries.iter().find(|summary| summary.name == group).and_then(GroupRestriction::of);
         readers.push(TopicGroupLag { group, lag, restriction });
     }

@@ -149,6 +149,46 @@ async fn each_session_has_only_the_rights_of_its_user() {
     assert_eq!(shop.rejected("/api/users", json!({"name": "root", "isSuper": true})).await, "denied");
 }
 
+/// Gives `orders` a message that the group `packers` has not read. Returns the browser of a new user with All on one
+/// resource, and the message's offset id.
+async fn owner_of(cluster: &SecuredCluster, resource: &str) -> (Browser, String) {
+    let browser = cluster.visit(Connection::Local).await;
+    let admin = log_in(&browser, ADMIN).await;
+    admin.post("/api/topics", orders()).await;
+    admin.post("/api/groups", json!({"name": "packers"})).await;
+    admin.post("/api/groups/packers/reset", json!({"topic": "orders", "to": "start", "confirm": "packers"})).await;
+    let sent = admin.post("/api/topics/orders/send", json!({"body": "paid"})).await;
+    let added = admin.post("/api/users", json!({"name": "ann", "isSuper": false})).await;
+    let entry = json!({"resource": resource, "actions": ["All"], "sourceIps": [], "allows": true, "isDefault": false});
+    admin.post("/api/users/ann/entries", entry).await;
+    (browser.logged_in("ann", text(&added["secret"])).await, text(&sent["offsetId"]).to_owned())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topic_opens_without_a_right_on_its_readers() {
+    let cluster = SecuredCluster::start("");
+    let (ann, _) = Box::pin(owner_of(&cluster, "Topic:orders")).await;
+    let topic = ann.get("/api/topics/orders").await;
+    assert_eq!(topic["groups"]["rows"], json!([{"group": "packers", "lag": null, "restriction": null}]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn message_opens_without_a_right_on_its_readers() {
+    let cluster = SecuredCluster::start("");
+    let (ann, offset_id) = Box::pin(owner_of(&cluster, "Topic:orders")).await;
+    let details = ann.get(&format!("/api/messages/{offset_id}")).await;
+    assert!(details["body"] == "paid" && details["trackDenial"].is_string(), "{details}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_opens_and_pauses_without_a_right_on_its_topic_or_the_cluster() {
+    let cluster = SecuredCluster::start("");
+    let (ann, _) = Box::pin(owner_of(&cluster, "Group:packers")).await;
+    assert_eq!(ann.get("/api/groups/packers").await["lag"], 1);
+    ann.post("/api/groups/packers/pause", json!({"paused": true})).await;
+    assert_eq!(ann.get("/api/groups/packers/rate").await["paused"], true);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disabled_user_is_out_at_its_next_request() {
     let cluster = SecuredCluster::start("");

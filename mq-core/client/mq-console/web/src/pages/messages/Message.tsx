@@ -4,7 +4,7 @@ import { Link } from "wouter";
 import { type Api, api, useResponse } from "../../api/client";
 import { address } from "../../ui/address";
 import { Change } from "../../ui/Change";
-import { bytes, type Label, Name, State, Time, text } from "../../ui/format";
+import { bytes, English, type Label, Name, State, Time, text } from "../../ui/format";
 import { OperatorField, useOperator } from "../../ui/Operator";
 import { translated } from "../../ui/Outcome";
 import { Facts, TablePanel } from "../../ui/tables";
@@ -44,7 +44,16 @@ export function Message({ offsetId }: { offsetId: string }) {
               title={t("Track of each group", "各消费组的消费情况")}
               of={details.track}
               id={({ group }) => group}
-              empty={t("No group reads this topic.", "没有消费组订阅此主题。")}
+              empty={
+                details.trackDenial ? (
+                  <>
+                    {t("You lack a right to see the track.", "你缺少查看消费情况所需的权限。")}{" "}
+                    <English>{details.trackDenial}</English>
+                  </>
+                ) : (
+                  t("No group reads this topic.", "没有消费组订阅此主题。")
+                )
+              }
               columns={[
                 [t("Group", "消费组"), ({ group }) => <Name of="groups" is={group} />],
                 [t("State", "状态"), ({ state }) => <State is={TRACKS[state]} />],

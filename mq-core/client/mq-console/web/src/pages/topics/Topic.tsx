@@ -32,6 +32,12 @@ function Details({ of }: { of: Api["TopicDetails"] }) {
   const t = useText();
   const topic = of.name;
   const stored = of.queues.rows.reduce((sum, { first, next }) => sum + next - first, 0);
+  const lag = ({ group, lag }: Api["TopicGroupLag"]) =>
+    lag == null ? (
+      <small>{t(`Needs Get on Group:${group}`, `需要 Group:${group} 的 Get 权限`)}</small>
+    ) : (
+      <AlertCount value={lag} tone="warn" />
+    );
   return (
     <>
       <div className="panel">
@@ -56,7 +62,7 @@ function Details({ of }: { of: Api["TopicDetails"] }) {
         empty={t("No group reads this topic.", "没有消费组订阅此主题。")}
         columns={[
           [t("Group", "消费组"), ({ group, restriction }) => <GroupName name={group} restriction={restriction} />],
-          [t("Lag", "堆积"), ({ lag }) => <AlertCount value={lag} tone="warn" />, "right"],
+          [t("Lag", "堆积"), lag, "right"],
           [t("Action", "操作"), ({ group }) => <Reset group={group} topics={[topic]} size="small" />, "right"],
         ]}
       />

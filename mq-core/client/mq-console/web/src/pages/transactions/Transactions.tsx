@@ -119,6 +119,8 @@ export function Audit({ broker, transaction }: { broker: string; transaction?: s
   const t = useText();
   const live = useResponse(["audit", broker], () => api.GET("/api/audit", { params: { query: { broker } } }));
   const isWanted = (line: Api["AuditLine"]) => !transaction || line.transaction === transaction;
+  if (live.problem?.name === "denied")
+    return <p className="muted">{t("The audit needs Get on the cluster.", "查看审计日志需要集群的 Get 权限。")}</p>;
   return (
     <Loaded of={live}>
       {({ rows, command }) => (
