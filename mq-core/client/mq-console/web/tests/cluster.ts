@@ -186,6 +186,9 @@ const sharing = (startBroker: (cluster: Cluster) => Promise<void>) =>
 export const onCheckback = sharing((cluster) => cluster.startCheckback(FAST_CHECKS));
 export const onApache = sharing((cluster) => cluster.startApache());
 
+/** For a cluster that is stopped or needs a login, where the commands of a page cannot work. */
+export const inspectLooks = inspector(async () => {});
+
 export const inspect = inspector(async (command) => {
   expect(command).toMatch(/^mq (admin|explain) /);
   await succeed(command);

@@ -1,20 +1,31 @@
-// Every change of a broker goes through these buttons. A console that only reads disables them.
+// Every change of a broker goes through these buttons. They are disabled in a console that only reads, and for a user
+// who lacks a right.
 import { ProblemAlert, useAction, useText } from "@checkback/ui";
 import { Button, type ButtonProps, Modal } from "antd";
-import { type ReactNode, useEffect, useState } from "react";
+import { type ReactNode, useEffect, useId, useState } from "react";
 import { useLocation } from "wouter";
-import { useSession } from "../api/client";
+import type { Needs } from "../api/needs";
 import { Field, useValues } from "./fields";
 import { type ActionResult, announce } from "./Outcome";
+import { usePermission } from "./rights";
 
-type ButtonLook = Pick<ButtonProps, "danger" | "type" | "size" | "disabled"> & { label: string };
+type ButtonLook = Pick<ButtonProps, "danger" | "type" | "size" | "disabled"> & { label: string; needs: Needs };
 
-function ChangeButton({ label, disabled, ...button }: ButtonLook & ButtonProps) {
-  const mayChange = useSession()?.mayChange;
-  return (
-    <Button {...button} disabled={disabled || !mayChange}>
+function ChangeButton({ label, needs, disabled, ...button }: ButtonLook & ButtonProps) {
+  const t = useText();
+  const id = useId();
+  const { isAllowed, reason } = usePermission(needs);
+  const shown = (
+    <Button {...button} disabled={disabled || !isAllowed} aria-describedby={reason && id}>
       {label}
     </Button>
+  );
+  if (!reason) return shown;
+  return (
+    <span className="denied">
+      {shown}
+      <small id={id}>{t(...reason)}</small>
+    </span>
   );
 }
 
@@ -53,6 +64,7 @@ export function Change<Values extends object>({
   type,
   size,
   disabled,
+  needs,
   ...dialog
 }: ButtonLook & Dialog<Values>) {
   const [opener, setOpener] = useState<HTMLElement>();
@@ -67,7 +79,7 @@ export function Change<Values extends object>({
   return (
     <>
       <ChangeButton
-        {...{ label, danger, type, size, disabled }}
+        {...{ label, danger, type, size, disabled, needs }}
         aria-haspopup="dialog"
         onClick={(event) => setOpener(event.currentTarget)}
       />
@@ -83,7 +95,7 @@ function focusFirstField(form: HTMLFormElement | null) {
   });
 }
 
-function Form<Values extends object>(props: Dialog<Values> & ButtonLook & { close: () => void }) {
+function Form<Values extends object>(props: Dialog<Values> & Omit<ButtonLook, "needs"> & { close: () => void }) {
   const { confirm, close } = props;
   const t = useText();
   const [, navigate] = useLocation();

@@ -3,6 +3,7 @@ import { body, Loaded, useText } from "@checkback/ui";
 import { Alert } from "antd";
 import { Link } from "wouter";
 import { type Api, api, useResponse } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { address } from "../../ui/address";
 import { Change } from "../../ui/Change";
 import { Choice } from "../../ui/fields";
@@ -32,6 +33,7 @@ export function Clean(props: Props) {
         );
   return (
     <Change
+      needs={NEEDS.changeBroker(broker)}
       danger
       label={t("Remove old files", "删除旧文件")}
       title={t(`Remove old files of ${broker}`, `删除 ${broker} 的旧文件`)}

@@ -1,6 +1,7 @@
 import { body, Pill, useText } from "@checkback/ui";
 import { Alert } from "antd";
 import { type Api, api, type Table } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { BesideApache } from "../../ui/Apache";
 import { useQuery } from "../../ui/address";
 import { Change } from "../../ui/Change";
@@ -105,6 +106,7 @@ export function ChangeSetting({
   const { key, meaning, expected } = setting;
   return (
     <Change
+      needs={NEEDS.changeBroker(broker)}
       {...look}
       title={t(`Change ${key}`, `修改 ${key}`)}
       initial={{ value: setting.value }}

@@ -2,6 +2,7 @@
 import { duration, LivePanel, StatList, useText } from "@checkback/ui";
 import { Alert } from "antd";
 import { type Api, api, useResponse } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { Change, QuickChange } from "../../ui/Change";
 import { Field } from "../../ui/fields";
 import { count, Time, text } from "../../ui/format";
@@ -21,7 +22,13 @@ export function Rate({ group }: { group: string }) {
     <div className="row">
       <SetRate group={group} of={live.data} />
       <Pause group={group} />
-      {live.data.paused && <QuickChange label={t("Resume", "恢复")} act={() => setPause(group, { paused: false })} />}
+      {live.data.paused && (
+        <QuickChange
+          needs={NEEDS.changeGroup(group)}
+          label={t("Resume", "恢复")}
+          act={() => setPause(group, { paused: false })}
+        />
+      )}
     </div>
   );
   return (
@@ -66,6 +73,7 @@ function SetRate({ group, of }: { group: string; of: Api["GroupRate"] }) {
   const t = useText();
   return (
     <Change
+      needs={NEEDS.changeGroup(group)}
       label={t("Set rate", "设置速率")}
       title={t(`Set the rate of ${group}`, `设置 ${group} 的速率`)}
       initial={{ rate: String(of.perSecond ?? "") }}
@@ -95,6 +103,7 @@ function Pause({ group }: { group: string }) {
   const t = useText();
   return (
     <Change
+      needs={NEEDS.changeGroup(group)}
       label={t("Pause", "暂停")}
       title={t(`Pause ${group}`, `暂停 ${group}`)}
       initial={{ until: "" }}

@@ -3,6 +3,7 @@ import { Command, Loaded, Rows, StatList, type Text, useText } from "@checkback/
 import { Alert } from "antd";
 import { type ReactNode, useId } from "react";
 import { type Api, api, ONCE, useResponse } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { Change } from "../../ui/Change";
 import { Choice, Field } from "../../ui/fields";
 import { AlertCount, count, localTime } from "../../ui/format";
@@ -18,6 +19,7 @@ export function Reset({ group, topics, size }: { group: string; topics: string[]
   const t = useText();
   return (
     <Change
+      needs={NEEDS.moveOffsets(group, topics)}
       danger
       size={size}
       disabled={topics.length === 0}

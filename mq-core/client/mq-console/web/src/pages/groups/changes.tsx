@@ -1,6 +1,7 @@
 // The dialogs that add, change and delete a group, and that take it past one message.
 import { Loaded, useText } from "@checkback/ui";
 import { type Api, api, ONCE, useResponse } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { Change } from "../../ui/Change";
 import { Field } from "../../ui/fields";
 import { Time, text } from "../../ui/format";
@@ -13,6 +14,7 @@ export function PutGroup({ existing }: { existing?: Api["GroupDetails"] }) {
   const label = existing ? t("Change", "修改") : t("Add a group", "新建消费组");
   return (
     <Change
+      needs={existing ? NEEDS.changeGroup(existing.name) : NEEDS.addGroup}
       type={existing ? "default" : "primary"}
       label={label}
       title={existing ? t(`Change ${existing.name}`, `修改 ${existing.name}`) : label}
@@ -44,6 +46,7 @@ export function DeleteGroup({ group, hasDeadLetters }: { group: string; hasDeadL
   const t = useText();
   return (
     <Change
+      needs={NEEDS.deleteGroup(group)}
       danger
       label={t("Delete", "删除")}
       title={t(`Delete ${group}`, `删除 ${group}`)}
@@ -86,6 +89,7 @@ export function Skip({ group, of: { topic, broker, queue, committed } }: SkipPro
   const t = useText();
   return (
     <Change
+      needs={NEEDS.moveOffsets(group, [topic])}
       danger
       size="small"
       label={t("Skip one message", "跳过一条消息")}

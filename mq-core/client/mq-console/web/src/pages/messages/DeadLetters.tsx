@@ -4,6 +4,7 @@ import { Checkbox } from "antd";
 import { useState } from "react";
 import { Link } from "wouter";
 import { type Api, api, usePage, useResponse } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { BesideApache } from "../../ui/Apache";
 import { useQuery } from "../../ui/address";
 import { QuickChange } from "../../ui/Change";
@@ -207,6 +208,7 @@ function List({ group, conditions }: Selection) {
       <State is={STATES[state]} />
       {state === "dismissed" && (
         <QuickChange
+          needs={NEEDS.resend(group)}
           size="small"
           label={t("Send it after all", "仍然重投")}
           act={() => changeDeadLetters("resend", group, { ids: [message.offsetId], dismissed: true })}
@@ -225,6 +227,7 @@ function List({ group, conditions }: Selection) {
       </Checkbox>
       <Export group={group} letters={selected} />
       <QuickChange
+        needs={NEEDS.resend(group)}
         type="primary"
         disabled={open.length === 0}
         label={t(`Resend ${open.length} selected`, `重投选中的 ${open.length} 条`)}

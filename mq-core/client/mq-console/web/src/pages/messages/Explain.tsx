@@ -2,6 +2,7 @@
 import { LivePanel, MessageTimelines, Page, useText, Verdict } from "@checkback/ui";
 import { Link } from "wouter";
 import { type Api, api, useResponse } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { BesideApache } from "../../ui/Apache";
 import { address, useQuery } from "../../ui/address";
 import { QuickChange } from "../../ui/Change";
@@ -87,6 +88,7 @@ function RemedyButton({ remedy }: { remedy: Api["Remedy"] }) {
     case "resend":
       return (
         <QuickChange
+          needs={NEEDS.resend(remedy.group)}
           type="primary"
           label={t("Send it again", "重新投递")}
           act={() => changeDeadLetters("resend", remedy.group, { ids: [remedy.id] })}

@@ -2,6 +2,7 @@
 import { Loaded, Page, Panel, Pill, useText } from "@checkback/ui";
 import { Link } from "wouter";
 import { type Api, api, useResponse } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { address } from "../../ui/address";
 import { Change } from "../../ui/Change";
 import { bytes, English, type Label, Name, State, Time, text } from "../../ui/format";
@@ -58,7 +59,7 @@ export function Message({ offsetId }: { offsetId: string }) {
                 [t("Group", "消费组"), ({ group }) => <Name of="groups" is={group} />],
                 [t("State", "状态"), ({ state }) => <State is={TRACKS[state]} />],
                 [t("Consumers", "消费者"), ({ online }) => (online ? t("Online", "在线") : t("Offline", "离线"))],
-                [t("Action", "操作"), (track) => <Resend offsetId={offsetId} to={track} />, "right"],
+                [t("Action", "操作"), (track) => <Resend message={details.message} to={track} />, "right"],
               ]}
             />
           </>
@@ -122,11 +123,14 @@ function Body({ of }: { of: Api["MessageDetails"] }) {
   );
 }
 
-function Resend({ offsetId, to: { group, online } }: { offsetId: string; to: Api["MessageTrack"] }) {
+type ResendProps = { message: Api["Message"]; to: Api["MessageTrack"] };
+
+function Resend({ message: { offsetId, topic }, to: { group, online } }: ResendProps) {
   const t = useText();
   const [by] = useOperator();
   return (
     <Change
+      needs={NEEDS.redeliver(group, topic)}
       size="small"
       disabled={!online}
       label={t("Resend", "重新投递")}

@@ -2,6 +2,7 @@
 import { body, Loaded, Rows, useText } from "@checkback/ui";
 import { type ComponentProps, type ReactNode, useEffect, useId, useState } from "react";
 import { type Api, api, ONCE, useResponse } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { Change } from "../../ui/Change";
 import { count, English } from "../../ui/format";
 import type { ActionResult } from "../../ui/Outcome";
@@ -65,6 +66,7 @@ export function ChangeDeadLetters({ verb, group, conditions = {}, ...look }: Cha
   const isResend = verb === "resend";
   return (
     <Change
+      needs={NEEDS[verb](group)}
       {...look}
       danger={!isResend}
       title={

@@ -2,6 +2,7 @@
 import { body, useText } from "@checkback/ui";
 import { Checkbox } from "antd";
 import { type Api, api } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { Change } from "../../ui/Change";
 import { Choice, Field, Lines } from "../../ui/fields";
 import { translated } from "../../ui/Outcome";
@@ -22,6 +23,7 @@ export function PutTopic({ existing }: { existing?: Api["TopicDetails"] }) {
   const label = existing ? t("Change", "修改") : t("Add a topic", "新建主题");
   return (
     <Change
+      needs={existing ? NEEDS.changeTopic(existing.name) : NEEDS.addTopic}
       type={existing ? "default" : "primary"}
       // Without the route, the dialog would offer defaults in place of the topic's own values.
       disabled={existing && !route}
@@ -84,6 +86,7 @@ export function DeleteTopic({ topic }: { topic: string }) {
   const t = useText();
   return (
     <Change
+      needs={NEEDS.deleteTopic(topic)}
       danger
       label={t("Delete", "删除")}
       title={t(`Delete ${topic}`, `删除 ${topic}`)}
@@ -120,6 +123,7 @@ export function Send({ topic }: { topic: string }) {
   const t = useText();
   return (
     <Change
+      needs={NEEDS.send(topic)}
       type="primary"
       label={t("Send a message", "发送消息")}
       title={t(`Send a message to ${topic}`, `向 ${topic} 发送消息`)}

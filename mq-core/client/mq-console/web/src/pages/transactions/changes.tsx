@@ -2,6 +2,7 @@
 import { body, useText } from "@checkback/ui";
 import { Alert } from "antd";
 import { api } from "../../api/client";
+import { NEEDS } from "../../api/needs";
 import { Change, QuickChange } from "../../ui/Change";
 import { OperatorField, useOperator } from "../../ui/Operator";
 import type { Half } from "./halfMessages";
@@ -15,7 +16,9 @@ export function CheckNow(path: Path) {
   const t = useText();
   const by = useOperator()[0] || undefined;
   const act = () => body(api.POST("/api/transactions/{broker}/{number}/check", { params: { path }, body: { by } }));
-  return <QuickChange type="primary" label={t("Check now", "立即回查")} act={act} />;
+  return (
+    <QuickChange needs={NEEDS.changeBroker(path.broker)} type="primary" label={t("Check now", "立即回查")} act={act} />
+  );
 }
 
 export function Resume({ path, half }: { path: Path; half: Half }) {
@@ -23,6 +26,7 @@ export function Resume({ path, half }: { path: Path; half: Half }) {
   const by = useOperator()[0] || undefined;
   return (
     <Change
+      needs={NEEDS.changeBroker(path.broker)}
       type="primary"
       label={t("Resume the checks", "恢复回查")}
       title={t(`Resume the checks of ${half.keys || path.number}`, `恢复 ${half.keys || path.number} 的回查`)}
@@ -52,6 +56,7 @@ export function ResumeAll({ broker, group }: { broker: string; group: string }) 
   const by = useOperator()[0] || undefined;
   return (
     <Change
+      needs={NEEDS.changeBroker(broker)}
       label={t("Resume all", "全部恢复回查")}
       title={t(`Resume all parked half messages of ${group}`, `恢复 ${group} 所有已挂起半消息的回查`)}
       initial={{}}
@@ -83,6 +88,7 @@ export function Resolve({ path, half, verdict }: { path: Path; half: Half; verdi
       : t("No consumer will ever get the message.", "任何消费者都不会收到这条消息。");
   return (
     <Change
+      needs={NEEDS.changeBroker(path.broker)}
       danger
       label={label}
       title={`${label} ${half.keys || path.number}`}

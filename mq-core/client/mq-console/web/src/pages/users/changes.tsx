@@ -29,6 +29,7 @@ export function AddUser() {
   const label = t("Add a user", "新建用户");
   return (
     <Change
+      needs="super"
       type="primary"
       label={label}
       title={label}
@@ -54,9 +55,16 @@ export function SetStatus({ of: { name, isEnabled } }: { of: Api["User"] }) {
       api.POST("/api/users/{user}/status", { params: pathOf(name), body: { isEnabled: !isEnabled } }),
       `已${isEnabled ? "禁用" : "启用"}用户 ${name}`,
     );
-  if (!isEnabled) return <QuickChange label={t("Enable", "启用")} act={act} />;
+  if (!isEnabled) return <QuickChange needs="super" label={t("Enable", "启用")} act={act} />;
   return (
-    <Change danger label={t("Disable", "禁用")} title={t(`Disable ${name}`, `禁用 ${name}`)} initial={{}} act={act}>
+    <Change
+      needs="super"
+      danger
+      label={t("Disable", "禁用")}
+      title={t(`Disable ${name}`, `禁用 ${name}`)}
+      initial={{}}
+      act={act}
+    >
       {() => <p>{t("Brokers reject its next request.", "Broker 将拒绝该用户之后的所有请求。")}</p>}
     </Change>
   );
@@ -66,6 +74,7 @@ export function RotateSecret({ user }: { user: string }) {
   const t = useText();
   return (
     <Change
+      needs="super"
       label={t("Rotate the secret", "轮换密钥")}
       title={t(`Rotate the secret of ${user}`, `轮换 ${user} 的密钥`)}
       initial={{ grace: "3600" }}
@@ -99,6 +108,7 @@ export function SetQuotas({ of: { name, quotas } }: { of: Api["User"] }) {
   const t = useText();
   return (
     <Change
+      needs="super"
       label={t("Set quotas", "设置配额")}
       title={t(`Set the quotas of ${name}`, `设置 ${name} 的配额`)}
       initial={{
@@ -140,6 +150,7 @@ export function DeleteUser({ user }: { user: string }) {
   const t = useText();
   return (
     <Change
+      needs="super"
       danger
       label={t("Delete", "删除")}
       title={t(`Delete ${user}`, `删除 ${user}`)}
@@ -170,6 +181,7 @@ export function PutEntry({ user }: { user: string }) {
   const label = t("Add an entry", "新建规则");
   return (
     <Change
+      needs="super"
       label={label}
       title={label}
       initial={{ resource: "", actions: [] as string[], decision: "allow", sourceIps: "" }}
@@ -220,6 +232,7 @@ export function DeleteEntry({ user, entry: { resource, isDefault } }: { user: st
   const t = useText();
   return (
     <Change
+      needs="super"
       danger
       size="small"
       label={t("Remove", "移除")}
