@@ -6,18 +6,20 @@ use std::time::Duration;
 use futures_util::{FutureExt, StreamExt, stream};
 use mq_client::{ClientError, ReceivedMessage, property};
 use mq_protocol::body::{
-    ConnectedRelay, DatabaseReport, InboxQuery, InboxStatus, KnownOutbox, OutboxId, OutboxRowReport, RelayList,
-    RelayQuery, RelayReport, RelayRequest, to_json,
+    ConnectedRelay, DatabaseReport, InboxQuery, InboxStatus, KnownOutbox, OutboxId, OutboxRowChange, OutboxRowReport,
+    RelayList, RelayQuery, RelayReport, RelayRequest, to_json,
 };
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::fingerprint::inbox_fingerprint;
 use mq_protocol::ids::UnixMillis;
 
-use crate::{Admin, Master, from_json};
+use crate::{Admin, Master, from_json, none_if_unsupported};
 
 /// A broker waits four seconds for a relay, and its response says why the relay has failed.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(6);
+/// A broker also waits for its audit, before and after the relay.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const CONCURRENT_QUERIES: usize = 64;
 
 /// What all relays of a cluster have reported for one query.
@@ -65,6 +67,14 @@ impl RelaySurvey {
         group: &'s str,
     ) -> impl Iterator<Item = &'s RelayedOutbox> {
         self.outboxes.iter().filter(move |outbox| outbox.group == group && outbox.database.id == database.id)
+    }
+
+    /// Returns the broker through which the relay of this report was reached.
+    #[must_use]
+    pub fn broker_of(&self, outbox: &RelayedOutbox) -> Option<&Master> {
+        let mut responders = self.responders.iter();
+        let found = responders.find(|(_, relay)| relay.group == outbox.group && relay.client_id == outbox.client_id);
+        found.map(|(master, _)| master)
     }
 
     /// Returns true if no relay holds the group's lease in this database, and none is connected that could take it.
@@ -185,6 +195,18 @@ impl Admin {
             Some(_) => failure.map_or(Ok(best), Err),
             None => denial.or(failure).map_or(Ok(None), Err),
         }
+    }
+
+    /// Has a relay that is connected to this broker retry or discard a rejected row. The broker audits it.
+    pub async fn change_outbox_row(&self, broker: &Master, change: &OutboxRowChange) -> Result<(), ClientError> {
+        let command = Command::request(request::CHANGE_OUTBOX_ROW).with_body(to_json(change));
+        let result = self.0.call_broker(&broker.address, command, CHANGE_TIMEOUT).await;
+        none_if_unsupported(result.map(drop).map_err(ClientError::from))?.ok_or_else(|| {
+            ClientError::Invalid(format!(
+                "{} is too old to pass this on to a relay: upgrade it, or use `mq outbox` with the database's URL",
+                broker.name
+            ))
+        })
     }
 
     /// Has all brokers forget a retired outbox, so that they stop reporting its missing relay. Returns false if none knew it.

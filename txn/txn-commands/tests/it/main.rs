@@ -12,6 +12,7 @@ mod fsync;
 mod many_databases;
 mod outbox;
 mod program;
+mod rejected_rows;
 mod several_hosts;
 mod unserved;
 mod up;

@@ -1,5 +1,6 @@
 //! An operator's view of one database's outbox.
 
+use mq_protocol::body::{OutboxRowAction, OutboxRowChange};
 use mq_protocol::ids::UnixMillis;
 
 use super::message_id;
@@ -74,6 +75,10 @@ impl OutboxTable {
         Ok(Self { pool: SdkPool::new(database)? })
     }
 
+    pub(crate) fn on(pool: SdkPool) -> Self {
+        Self { pool }
+    }
+
     /// Returns the oldest rows for which `is_wanted` holds, and at most `limit`. It may read the whole table.
     ///
     /// # Errors
@@ -114,6 +119,29 @@ impl OutboxTable {
     /// Fails as [`OutboxTable::retry`] does.
     pub async fn discard(&self, seq: OutboxSequence) -> Result<bool, DatabaseError> {
         outbox::delete_one(&mut self.unrestricted_pool().await?.writer(), seq).await
+    }
+
+    /// Retries or discards a row for an operator who has no login at the database. Returns false unless the row is rejected,
+    /// and is the one that `change` describes.
+    pub(crate) async fn change_rejected(&self, change: &OutboxRowChange) -> Result<bool, DatabaseError> {
+        let seq = OutboxSequence(change.seq);
+        let before = OutboxSequence(change.seq.saturating_sub(1));
+        let pool = self.unrestricted_pool().await?;
+        let found = outbox::select_page(&mut pool.reader(), before, 1).await?.pop().map(to_entry);
+        let is_meant = found.is_some_and(|row| {
+            row.is_rejected
+                && row.seq == seq
+                && row.group == change.group
+                && row.topic == change.topic
+                && row.message_id == change.message_id
+        });
+        if !is_meant {
+            return Ok(false);
+        }
+        match change.action {
+            OutboxRowAction::Retry => self.retry(seq).await,
+            OutboxRowAction::Discard => self.discard(seq).await,
+        }
     }
 
     /// Records how a group publishes ordered messages to a topic. From then on, the other mode fails there. Stop the

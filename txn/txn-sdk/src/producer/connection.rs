@@ -86,6 +86,10 @@ impl ConnectionOptions {
             let group = self.group.clone();
             move |query| report(reporters.clone(), group.clone(), query)
         };
+        let change = {
+            let reporters = reporters.clone();
+            move |change| DatabaseReporter::change_row(reporters.clone(), change)
+        };
         let builder = Producer::builder(self.name_servers)
             .client_options(|options| options.security = self.security)
             .client_options(|options| options.supervisor = Some(supervisor))
@@ -97,7 +101,7 @@ impl ConnectionOptions {
         let builder = match self.mode {
             PublishMode::HalfMessages => builder,
             // The relay also publishes the rows that other services of the group have written, to any topic.
-            PublishMode::Outbox => builder.all_brokers().relay(report),
+            PublishMode::Outbox => builder.all_brokers().relay(report, change),
         };
         let producer = builder.build().await.map_err(Box::new)?;
         let ids = reporters.iter().map(|reporter| reporter.id.to_string());

@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::report::report;
+use super::report::{change_row, report};
 use super::table::{DatabaseEntry, DatabaseTable};
 use crate::half::checkback::{self, confirm_rollback_in_copies};
 use crate::id::{DATABASE_PROPERTY, DatabaseId, TRANSACTION_ID_PROPERTY, TransactionId};
@@ -82,13 +82,17 @@ impl GroupClient {
             let group = Arc::downgrade(&self);
             let table = self.table.clone();
             let name = self.name.clone();
+            let change = {
+                let table = table.clone();
+                move |change| change_row(table.clone(), change)
+            };
             let builder = Producer::builder(name_servers)
                 .client_options(|options| options.security = security)
                 .client_options(|options| options.supervisor = Some(supervisor))
                 .options(|options| options.open_transactions = Some(OpenTransactionCountFn::new(move || tasks.len())))
                 .group(self.name.clone())
                 .all_brokers()
-                .relay(move |query| report(table.clone(), name.clone(), query))
+                .relay(move |query| report(table.clone(), name.clone(), query), change)
                 .checker(move |check| Self::respond(group.clone(), check));
             match builder.build().await {
                 Ok(producer) => return drop(self.producer.set(producer)),

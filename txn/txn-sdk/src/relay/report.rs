@@ -1,9 +1,9 @@
-//! Responds to the queries of `mq explain` and the console, from all databases of a producer group.
+//! Responds to the queries and changes of `mq explain` and the console, from all databases of a producer group.
 
 use std::sync::Arc;
 
 use futures_util::{FutureExt, future::join_all};
-use mq_protocol::body::{DatabaseReport, RelayQuery, RelayReport};
+use mq_protocol::body::{DatabaseReport, OutboxRowChange, RelayQuery, RelayReport};
 
 use super::publisher::DatabaseReporter;
 use super::table::{DatabaseEntry, DatabaseTable};
@@ -16,6 +16,16 @@ pub(super) async fn report(table: Arc<DatabaseTable>, group: String, query: Rela
     };
     let reports = Vec::from_iter(table.read().iter().filter(|entry| entry.groups.contains(&group)).map(start));
     RelayReport { databases: join_all(reports).await }
+}
+
+pub(super) async fn change_row(table: Arc<DatabaseTable>, change: OutboxRowChange) -> Result<(), String> {
+    let databases: Arc<[DatabaseReporter]> = table
+        .read()
+        .iter()
+        .filter(|entry| entry.groups.contains(&change.group))
+        .filter_map(DatabaseEntry::reporter)
+        .collect();
+    DatabaseReporter::change_row(databases, change).await
 }
 
 async fn report_database(

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use mq_protocol::ByteString;
-use mq_protocol::body::{self, MessageQueue, RelayRequest};
+use mq_protocol::body::{self, MessageQueue, OutboxRowChange, RelayRequest};
 use mq_protocol::codes::{request, response};
 use mq_protocol::command::Command;
 use mq_protocol::header::{
@@ -25,6 +25,7 @@ impl ClientInner {
             request::GET_CONSUMER_STATUS_FROM_CLIENT => self.positions(command),
             request::CONSUME_MESSAGE_DIRECTLY => self.consume_directly(connection, command).map(|()| None),
             request::QUERY_RELAY => self.query_relay(connection, command).map(|()| None),
+            request::CHANGE_OUTBOX_ROW => self.change_outbox_row(connection, command).map(|()| None),
             request::CHECK_TRANSACTION_STATE
             | request::NOTIFY_CONSUMER_IDS_CHANGED
             | request::RESET_CONSUMER_CLIENT_OFFSET => Ok(Some(command.response(0))),
@@ -98,6 +99,23 @@ impl ClientInner {
             connection.reply(&match relay.respond(query).await {
                 Ok(report) => command.response(0).with_body(body::to_json(&report)),
                 Err(reason) => command.error(response::SYSTEM_BUSY, reason),
+            });
+        });
+        Ok(())
+    }
+
+    /// A task responds, because the relay writes to its database.
+    fn change_outbox_row(&self, connection: &Connection, command: &Command) -> Result<(), String> {
+        let change: OutboxRowChange =
+            body::from_json("row change", &command.body).map_err(|error| error.to_string())?;
+        let relay = self.producers.lock().get(change.group.as_str()).and_then(|producer| producer.relay.clone());
+        let relay = relay.ok_or_else(|| format!("group {} has no relay here", change.group))?;
+        let connection = connection.clone();
+        let command = command.clone();
+        mq_process::spawn(async move {
+            connection.reply(&match relay.change_row(change).await {
+                Ok(()) => command.response(0),
+                Err(reason) => command.error(response::SYSTEM_ERROR, reason),
             });
         });
         Ok(())

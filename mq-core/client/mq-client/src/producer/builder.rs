@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mq_protocol::ByteString;
-use mq_protocol::body::{RelayQuery, RelayReport};
+use mq_protocol::body::{OutboxRowChange, RelayQuery, RelayReport};
 use mq_protocol::topic;
 
 use super::check::{CheckDispatcher, CheckFn, box_checker};
@@ -107,13 +107,19 @@ impl ProducerBuilder {
     }
 
     /// Registers as the relay of the [declared databases](Producer::declare_database). Checkback's broker then passes the queries
-    /// of `mq explain` and of the console on to `report`, which has four seconds for each.
+    /// of `mq explain` and of the console on to `report`, and the retry or discard of a rejected row to `change`, whose error is
+    /// the reason for the operator. Both have four seconds.
     #[must_use]
-    pub fn relay<F>(mut self, report: impl Fn(RelayQuery) -> F + Send + Sync + 'static) -> Self
+    pub fn relay<F, C>(
+        mut self,
+        report: impl Fn(RelayQuery) -> F + Send + Sync + 'static,
+        change: impl Fn(OutboxRowChange) -> C + Send + Sync + 'static,
+    ) -> Self
     where
         F: Future<Output = RelayReport> + Send + 'static,
+        C: Future<Output = Result<(), String>> + Send + 'static,
     {
-        self.relay = Some(RelayResponder::new(report));
+        self.relay = Some(RelayResponder::new(report, change));
         self
     }
 

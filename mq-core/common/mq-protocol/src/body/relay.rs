@@ -147,3 +147,30 @@ pub enum OutboxRowState {
     /// An earlier row of its order key was rejected for this reason.
     Blocked { by: i64, reason: String },
 }
+
+/// CHANGE_OUTBOX_ROW (7033). The broker audits it, and passes it on to a relay of the row's group. The response has no body.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OutboxRowChange {
+    pub action: OutboxRowAction,
+    /// The relay's client id.
+    pub client_id: String,
+    /// The id of the database.
+    pub database: String,
+    pub seq: i64,
+    /// The broker authorizes the group and the topic, so the relay changes only a row that has both.
+    pub group: String,
+    pub topic: String,
+    /// A database that has lost commits gives a row's number to another row.
+    pub message_id: String,
+    /// The operator's name, for the audit.
+    pub by: String,
+}
+
+/// What an operator does with a rejected row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum OutboxRowAction {
+    Retry,
+    Discard,
+}

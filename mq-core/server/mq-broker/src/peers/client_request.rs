@@ -31,6 +31,8 @@ pub enum BrokerToClientRequest {
     ConsumeDirectly { fields: ExtFields, broker_name: ByteString, record: Bytes },
     /// Asks a relay about its databases. The body is an encoded `RelayRequest`.
     QueryRelay { body: Bytes },
+    /// Has a relay retry or discard a rejected row. The body is an encoded `OutboxRowChange`.
+    ChangeOutboxRow { body: Bytes },
 }
 
 impl BrokerToClientRequest {
@@ -40,6 +42,7 @@ impl BrokerToClientRequest {
             Self::CheckTransaction(CheckRequest { body, .. })
             | Self::Reply { body, .. }
             | Self::QueryRelay { body }
+            | Self::ChangeOutboxRow { body }
             | Self::ConsumeDirectly { record: body, .. } => body.len(),
             Self::ResetOffsets { offsets, .. } => offsets.offset_table.len() * OFFSET_ENTRY_BYTES,
             Self::Rebalance { .. } | Self::UnsubscribeLite { .. } | Self::Positions(_) | Self::RunningInfo { .. } => 0,

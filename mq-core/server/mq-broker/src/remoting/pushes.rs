@@ -40,6 +40,7 @@ fn command(pushed: BrokerToClientRequest) -> Command {
             Command::request_with(request::GET_CONSUMER_STATUS_FROM_CLIENT, &header)
         }
         BrokerToClientRequest::QueryRelay { body } => Command::request(request::QUERY_RELAY).with_body(body),
+        BrokerToClientRequest::ChangeOutboxRow { body } => Command::request(request::CHANGE_OUTBOX_ROW).with_body(body),
         BrokerToClientRequest::RunningInfo { fields } => {
             Command { ext: fields, ..Command::request(request::GET_CONSUMER_RUNNING_INFO) }
         }

@@ -113,6 +113,7 @@ fn find(code: i32) -> Option<RequestTableRow> {
         LIST_RELAYS => single(List, describe::relays),
         // Get on the cluster suffices too.
         QUERY_RELAY => single(DescribeGroup, describe::query_relay),
+        CHANGE_OUTBOX_ROW => single(ChangeOutboxRow, admin::change_outbox_row),
         FORGET_OUTBOX => single(ForgetOutbox, admin::forget_outbox),
         IS_POPPED => single(DescribePop, describe::is_popped),
         GET_DELIVERY_STATES => single(DescribePop, describe::delivery_states),

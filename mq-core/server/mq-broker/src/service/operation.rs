@@ -136,6 +136,8 @@ operations! {
     ResolveTransactions:      Cluster[Update],           InSyncMaster,  None,       false,     true;
     ResumeHalfMessage:        Topic[Update],             InSyncMaster,  None,       false,     true;
     ForgetOutbox:             Cluster[Update],           Any,           None,       false,     true;
+    // The group is the row's producer group.
+    ChangeOutboxRow:          GroupAndTopic[Update],     Any,           None,       false,     true;
     ForkTierBranch:           SuperUser,                 LeadingMaster, None,       false,     true;
     // Apache's broker does something that this one never needs.
     NoOp:                     Cluster[Update],           Any,           None,       false,     true;

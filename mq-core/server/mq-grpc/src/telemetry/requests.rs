@@ -47,6 +47,7 @@ pub(super) fn command_for(call: &Call, push: QueuedPushRequest) -> Option<Comman
         | BrokerToClientRequest::ResetOffsets { .. }
         | BrokerToClientRequest::Reply { .. }
         | BrokerToClientRequest::QueryRelay { .. }
+        | BrokerToClientRequest::ChangeOutboxRow { .. }
         | BrokerToClientRequest::Positions(_) => {
             failure(response::REQUEST_CODE_NOT_SUPPORTED, "gRPC clients do not know this request".into())
         }

@@ -1,17 +1,19 @@
-//! Reports the state and the rows of one database, for `mq explain` and the console.
+//! Reports the state and the rows of one database, for `mq explain` and the console, and changes a rejected row for them.
 
 use std::{sync::Arc, time::Duration};
 
-use mq_protocol::body::{BacklogReport, DatabaseReport, RelayQuery};
+use mq_protocol::body::{BacklogReport, DatabaseReport, OutboxRowChange, RelayQuery};
 use tokio::time::timeout;
 
 use super::RelayHandle;
 use crate::database::{DatabaseError, SdkPool};
 use crate::id::DatabaseId;
-use crate::outbox::OutboxSearch;
+use crate::outbox::{OutboxSearch, OutboxTable};
 
 /// A broker waits four seconds for the report.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// It waits as long for a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An opened database of a relay.
 #[derive(Clone)]
@@ -59,17 +61,45 @@ impl DatabaseReporter {
         report
     }
 
-    /// Runs a search within its time limit. It does not wait for a database that is known to be down, or to be another one.
-    pub(crate) async fn run_search<T>(
-        &self,
-        search: impl Future<Output = Result<T, DatabaseError>>,
-    ) -> Result<T, String> {
+    /// Retries or discards a rejected row in the one of `databases` that the change names. The error is the reason for the operator.
+    pub(crate) async fn change_row(databases: Arc<[Self]>, change: OutboxRowChange) -> Result<(), String> {
+        let named = Vec::from_iter(databases.iter().filter(|database| database.id.to_string() == change.database));
+        let [database] = named[..] else {
+            return Err(format!(
+                "it has opened {} databases with the id {}, and needs one",
+                named.len(),
+                change.database
+            ));
+        };
+        database.check_usable()?;
+        let table = OutboxTable::on(database.pool.clone());
+        match timeout(CHANGE_TIMEOUT, Box::pin(table.change_rejected(&change))).await {
+            Ok(Ok(true)) => Ok(()),
+            Ok(Ok(false)) => Err(format!("the outbox has no rejected row {} with this message", change.seq)),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => {
+                Err(format!("its database has not responded within {CHANGE_TIMEOUT:?}, and may still change the row"))
+            }
+        }
+    }
+
+    /// Fails for a database that is known to be down, or to be another one.
+    fn check_usable(&self) -> Result<(), String> {
         let renewal_error = self.relay.status().renewal_error.clone();
         if let Some(error) = renewal_error
             && (error.is_outage() || matches!(*error, DatabaseError::DatabaseChanged))
         {
             return Err(error.to_string());
         }
+        Ok(())
+    }
+
+    /// Runs a search within its time limit.
+    pub(crate) async fn run_search<T>(
+        &self,
+        search: impl Future<Output = Result<T, DatabaseError>>,
+    ) -> Result<T, String> {
+        self.check_usable()?;
         match timeout(SEARCH_TIMEOUT, search).await {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err(format!("the search has not ended within {SEARCH_TIMEOUT:?}")),

@@ -150,6 +150,10 @@ pub(super) fn fields_for_consumer(request: &Command) -> ExtFields {
     fields
 }
 
+pub(crate) fn change_outbox_row(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
+    service.change_outbox_row(from, from_json("row change", &request.body)?).and_then(empty)
+}
+
 pub(crate) fn forget_outbox(service: &Service, from: &Connection, request: &Command) -> HandlerResult {
     service.forget_outbox(from, from_json("outbox id", &request.body)?).and_then(json)
 }

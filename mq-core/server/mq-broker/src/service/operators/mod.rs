@@ -9,6 +9,7 @@ mod due_messages;
 mod inspection;
 mod lite;
 mod needed_times;
+mod outbox_rows;
 mod progress;
 mod relays;
 mod replica;

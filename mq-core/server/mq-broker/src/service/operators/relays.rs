@@ -13,9 +13,9 @@ use crate::service::completion::ready;
 use crate::service::{Completion, Operation, PendingResult, Service};
 
 /// A relay ends its search after two seconds.
-const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
 /// A longer key cannot be a property of a message.
-const MAX_QUERY_BYTES: usize = 128 << 10;
+pub(super) const MAX_QUERY_BYTES: usize = 128 << 10;
 /// What a relay's user needs to be asked about a consumer group. Any user may register as a relay, and could otherwise claim that
 /// the group has handled a message.
 const KNOWS_INBOX: Requirement = Requirement::Group(&[Action::Sub, Action::Get]);
@@ -88,9 +88,7 @@ impl Service {
                     format!("this query needs Sub or Get on Topic:{topic}"),
                 ));
             }
-            let mut relays = broker.peers.clients.relays().into_iter();
-            let found = relays.find(|(relay, _)| relay.group == *group && relay.client_id == *client_id);
-            let (_, relay) = found.ok_or_else(|| BrokerError::member_not_online(group, client_id))?;
+            let relay = connected_relay(broker, group, client_id)?;
             if let Some(group) = inbox_group
                 && !broker.allows(&relay, KNOWS_INBOX, Target::Group(group))
             {
@@ -118,6 +116,12 @@ impl Service {
             ready(was_known)
         })
     }
+}
+
+pub(super) fn connected_relay(broker: &Broker, group: &str, client_id: &str) -> Result<Connection, BrokerError> {
+    let mut relays = broker.peers.clients.relays().into_iter();
+    let found = relays.find(|(relay, _)| relay.group == group && relay.client_id == client_id);
+    found.map(|(_, connection)| connection).ok_or_else(|| BrokerError::member_not_online(group, client_id))
 }
 
 async fn call(relay: &Connection, request: BrokerToClientRequest) -> Result<RelayReport, BrokerError> {

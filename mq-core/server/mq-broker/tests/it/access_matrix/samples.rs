@@ -66,6 +66,8 @@ const LOCK: &str =
 const TOPICS: &str = r#"{"topicConfigList":[{"topicName":"orders","readQueueNums":8,"writeQueueNums":8,"perm":6}]}"#;
 const ACTION: &str = r#"{"half":0,"confirm":"key","verdict":"commit","by":"test"}"#;
 const ACL: &str = r#"{"policies":[{"entries":[{"resource":"Topic:orders","actions":["Pub"],"decision":"Allow"}]}]}"#;
+const ROW_CHANGE: &str = r#"{"action":"retry","clientId":"relay","database":"a","seq":1,
+    "group":"packers","topic":"orders","messageId":"a","by":"test"}"#;
 const RANGE: &str = r#"{"from":0,"to":1}"#;
 const SPARE_BROKER: &str = "clusterName=DefaultCluster&brokerName=spare&brokerAddr=192.0.2.1:1&brokerId=0";
 
@@ -164,6 +166,7 @@ pub(super) const BROKER: &[Sample] = &[
     (LIST_RELAYS, ANY_USER, "", ""),
     (QUERY_RELAY, GET_GROUP, "", r#"{"group":"packers","clientId":"member","query":"oldestRows"}"#),
     (FORGET_OUTBOX, UPDATE_CLUSTER, "", r#"{"group":"spare","database":"1"}"#),
+    (CHANGE_OUTBOX_ROW, RESET_OFFSETS, "", ROW_CHANGE),
     (IS_POPPED, GET_GROUP, "", r#"{"group":"packers","topic":"orders"}"#),
     (GET_DELIVERY_STATES, GET_BOTH, "", r#"{"group":"packers","topic":"orders","messages":[{"offset":0}]}"#),
     (FIND_TOPICS_OF_KEY, ANY_USER, "", r#"{"key":"key","topics":["orders"]}"#),

@@ -255,7 +255,7 @@ struct AuditedTxnAction<'d> {
 }
 
 /// Returns who acts, for the audit. The authenticated principal comes first, because a caller may claim any `name`.
-fn operator_label(name: &str, from: &Connection) -> String {
+pub(super) fn operator_label(name: &str, from: &Connection) -> String {
     let name: String = name.chars().filter(|character| !character.is_control()).take(MAX_NAME_CHARS).collect();
     let name = name.trim();
     let address = from.peer();
