@@ -28,6 +28,7 @@ const PAGE_PATHS: &[&str] = &[
     "explain",
     "transactions",
     "transactions/*/*",
+    "outboxes",
     "timers",
     "users",
     "users/*",

@@ -6,8 +6,8 @@ use aide::openapi::{Info, OpenApi};
 use axum::Router;
 
 use crate::api::{
-    brokers, dead_letters, groups, message_list, messages, overview, producers, rates, resets, search, session,
-    time_series, timers, topics, traces, transactions, users,
+    brokers, dead_letters, groups, message_list, messages, outboxes, overview, producers, rates, resets, search,
+    session, time_series, timers, topics, traces, transactions, users,
 };
 use crate::state::AppState;
 
@@ -65,6 +65,10 @@ routes! {
     get "/api/dead-letters/{group}/errors" => dead_letters::errors,
     post "/api/dead-letters/{group}/resend" => dead_letters::resend,
     post "/api/dead-letters/{group}/dismiss" => dead_letters::dismiss,
+
+    get "/api/outboxes/rejected" => outboxes::list,
+    post "/api/outboxes/retry" => outboxes::retry,
+    post "/api/outboxes/discard" => outboxes::discard,
 
     get "/api/traces" => traces::traces,
     get "/api/explain" => traces::explain,

@@ -9,6 +9,7 @@ mod members;
 pub(crate) mod message_list;
 pub(crate) mod messages;
 mod nodes;
+pub(crate) mod outboxes;
 pub(crate) mod overview;
 pub(crate) mod producers;
 pub(crate) mod rates;

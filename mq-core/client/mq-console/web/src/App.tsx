@@ -14,6 +14,7 @@ import { Explain } from "./pages/messages/Explain";
 import { Message } from "./pages/messages/Message";
 import { Messages } from "./pages/messages/Messages";
 import { Traces } from "./pages/messages/Traces";
+import { Outboxes } from "./pages/Outboxes";
 import { Overview } from "./pages/overview/Overview";
 import { Producers } from "./pages/Producers";
 import { Timers } from "./pages/Timers";
@@ -71,6 +72,7 @@ function Pages() {
       <Route path="/transactions/:broker/:number">
         {({ broker, number }) => <Transaction key={`${broker}/${number}`} broker={broker} number={number} />}
       </Route>
+      <Route path="/outboxes" component={Outboxes} />
       <Route path="/timers" component={Timers} />
       <Route path="/users" component={Users} />
       <Route path="/users/:user">{({ user }) => <User key={user} user={user} />}</Route>

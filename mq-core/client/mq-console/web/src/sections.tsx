@@ -22,6 +22,7 @@ export const SECTIONS: Destination[] = [
   { path: "/traces", name: ["Traces", "消息轨迹"], icon: icon("M4 6h8M8 12h9M13 18h7") },
   { path: "/explain", name: ["Explain", "诊断"], icon: icon("M11 4a7 7 0 1 0 .1 0M16 16l5 5") },
   { path: "/transactions", name: ["Transactions", "事务"], icon: icon("M4 8h15l-4-4M20 16H5l4 4") },
+  { path: "/outboxes", name: ["Outboxes", "发件箱"], icon: icon("M4 14v6h16v-6M12 15V4M8 8l4-4 4 4") },
   { path: "/timers", name: ["Delay and timers", "延时与定时"], icon: icon("M12 3a9 9 0 1 0 .1 0M12 7v5l3 3") },
 ];
 

@@ -225,7 +225,7 @@ withCluster(
     await expect(attentionItem(page, "key order-7: ")).toContainText("transactionMaxDelaySec");
     await expect(attentionItem(page, "No relay serves the producer group misspelt")).toBeVisible();
     await inspect(page, "console-outbox-overview");
-    await follow(attentionItem(page, "key order-7: "), "Explain it");
+    await page.goto(`${cluster.console}explain?key=order-7`);
     await expect(page.getByText("row #2 of the outbox was rejected")).toBeVisible();
     await expect(page.getByText("mq outbox retry 2")).toBeVisible();
     await inspect(page, "console-outbox-explain");
@@ -236,3 +236,29 @@ withCluster(
     await expect(attentionItem(page, "was last seen")).toContainText("mq admin relay forget default");
   },
 );
+
+withCluster("rejected rows are retried and discarded through their relay, and audited", async ({ page, cluster }) => {
+  await cluster.startCheckback([]);
+  const relay = await cluster.startRelay();
+  await relay.sql(
+    `INSERT INTO checkback_outbox (topic, body_text, message_keys, delay_ms) VALUES
+    ('ORDER_PAID', '{}', 'order-7', 45 * 86400000), ('ORDER_PAID', '{}', '<b>order-8</b>', 45 * 86400000)`,
+  );
+  await page.goto(cluster.console);
+  await follow(attentionItem(page, "key order-7: "), "Retry or discard it");
+  const rejected = panel(page, "Rejected rows");
+  await expect(row(rejected, "transactionMaxDelaySec")).toHaveCount(2);
+  await inspect(page, "console-outboxes");
+
+  await relay.sql("UPDATE checkback_outbox SET delay_ms = NULL WHERE seq = 1");
+  await press(row(rejected, "order-7"), "Retry");
+  await submit(page, "Retry", { "Your name": "alice" });
+  await cluster.admin("message query ORDER_PAID order-7");
+  await press(row(rejected, "<b>order-8</b>"), "Discard");
+  await inspect(page, "console-outbox-discard");
+  await confirm(page, "Discard", "2");
+  await expect(rejected).toContainText("No relay reports a rejected row");
+  await expect.poll(() => relay.sql("SELECT count(*) FROM checkback_outbox WHERE topic = 'ORDER_PAID'")).toBe("0\n");
+  for (const action of ["retry outbox row 1", "discard outbox row 2"])
+    await expect(row(panel(page, "Audit"), action).first()).toContainText(/alice.*done/);
+});

@@ -35,5 +35,6 @@ export const NEEDS = {
   redeliver: (group: string, topic: string) => [onGroup(["Sub"], group), onTopic(["Sub"], topic)],
   resend: (group: string) => [onGroup(["Sub"], group), onTopic(["Sub", "Get"], `%DLQ%${group}`)],
   dismiss: (group: string) => [onGroup(["Sub", "Update"], group), onTopic(["Sub", "Update"], `%DLQ%${group}`)],
+  changeOutboxRow: (group: string, topic: string) => [onGroup(["Update"], group), onTopic(["Update"], topic)],
   changeBroker: (broker: string) => [onCluster(["Update"], broker)],
 };

@@ -50,6 +50,9 @@ export function Explain() {
                 isOpen={() => true}
                 renderRemedy={(remedy) => <RemedyButton remedy={remedy} />}
               />
+              {explanation.timeline.some(({ stage }) => stage === "outbox") && (
+                <Link href="/outboxes">{t("Retry or discard rejected rows", "重试或丢弃被拒绝的行")}</Link>
+              )}
               <Places title={t("Searched: ", "已查找：")} places={explanation.searched} />
               <Places title={t("Not searched: ", "未查找：")} places={explanation.unsearched} />
             </>

@@ -152,7 +152,7 @@ function describe(item: Attention, now: number): AttentionText {
         `A row in the outbox of the database ${database} was rejected, and waits for an operator. Group ${group} has ${some("rejected row")} there.`,
         `数据库 ${database} 的发件箱中有一行被拒绝，等待人工处理。${group} 在其中共有 ${n} 行被拒绝。`,
       ],
-      toKey,
+      ["/outboxes", ["Retry or discard it", "重试或丢弃"]],
     ],
     groupUnserved: [
       ["No relay", "投递进程缺失"],
