@@ -129,6 +129,7 @@ test-slow: pages servers $(nextest_tool)/installed ## Runs all Rust tests; PROFI
 test-browser: pages ## Drives Chromium through the shop and the console; PICTURES=/DIRECTORY keeps screenshots
 	@$(require) $(demo_programs) $(browser_programs)
 	$(MAKE) -C $(clients) apache
+	$(MAKE) -C txn/clients/python example
 	cargo build --bins --examples
 	$(playwright) $(shop_web) -- --pass-with-no-tests $(ARGS)
 	$(playwright) $(console_web) -- --pass-with-no-tests $(ARGS)

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use mq_client::{ClientError, ReceivedMessage};
 use mq_protocol::body::{
     Connection, ConsumeDirectlyResult, ConsumeType, ConsumerConnections, DirectResult, INBOX_PROPERTY, InboxStatus,
+    RelayQuery,
 };
 use mq_protocol::codes::request;
 use mq_protocol::command::Command;
 use mq_protocol::header::ConsumeMessageDirectly;
 use mq_protocol::ids::QueueOffset;
 
-use crate::{Admin, Master, QueueOffsetReset, from_json};
+use crate::{Admin, Master, QueueOffsetReset, RelaySurvey, from_json};
 
 /// Limit of the group members that are asked until one responds.
 const MAX_QUERIED_MEMBERS: usize = 3;
@@ -99,8 +100,13 @@ impl<'a> GroupConsumers<'a> {
         }
     }
 
-    /// Asks the inboxes about the messages that come again after a reset, at even distances in all queues.
+    /// Asks the inboxes about the messages that come again after a reset, at even distances in all queues. Only Rust's
+    /// consumers report their inbox themselves. The relays report the others, also while no consumer is connected.
     pub async fn sample(&self, moves: &[QueueOffsetReset]) -> InboxSkipCounts {
+        let relays = Box::pin(self.survey_relays()).await.unwrap_or_default();
+        if self.is_empty() && relays.outboxes.is_empty() {
+            return InboxSkipCounts::default();
+        }
         let step = moves.iter().map(QueueOffsetReset::redelivered).sum::<u64>().div_ceil(MAX_SAMPLE);
         let deadline = Instant::now() + SAMPLE_TIMEOUT;
         let mut sample = InboxSkipCounts::default();
@@ -111,7 +117,12 @@ impl<'a> GroupConsumers<'a> {
                 ahead += step;
                 // Messages that cannot be read, or about which no inbox responds, do not count.
                 let Ok(Some(message)) = message else { continue };
-                let skips = match self.inbox(&message).await {
+                let mut status = self.inbox(&message).await;
+                if status.is_none() {
+                    status =
+                        Box::pin(self.admin.relayed_inbox(&relays, self.group, &message)).await.unwrap_or_default();
+                }
+                let skips = match status {
                     None | Some(InboxStatus::Unknown { .. }) => continue,
                     Some(InboxStatus::NotThere { .. }) => false,
                     Some(InboxStatus::Done { .. } | InboxStatus::KeyTaken { .. }) => true,
@@ -122,6 +133,11 @@ impl<'a> GroupConsumers<'a> {
             ahead = ahead.saturating_sub(reset.redelivered());
         }
         sample
+    }
+
+    async fn survey_relays(&self) -> Result<RelaySurvey, ClientError> {
+        let masters = self.admin.masters().await?;
+        self.admin.survey_relays(&masters, &RelayQuery::OldestRows).await
     }
 }
 

@@ -13,6 +13,9 @@ use serde::Serialize;
 
 use crate::tables::MAX_ROWS;
 
+/// gRPC clients send a heartbeat every 10 or 30 s.
+const MAX_HEARTBEAT_AGE_MS: u64 = 45_000;
+
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ConsumerGroupMember {
@@ -30,8 +33,10 @@ pub(super) struct ConsumerGroupMember {
     subscriptions: Vec<MemberSubscription>,
     /// Its filters for the topics on which the members of the group disagree.
     differing_filters: Vec<MemberSubscription>,
-    /// False if the consumer did not respond. Its statistics are then zero, as are those of every gRPC client.
+    /// False if a remoting client did not respond, or a gRPC client's heartbeats have stopped. Only the former has statistics.
     is_reachable: bool,
+    /// The time since a gRPC client's last heartbeat.
+    heartbeat_age_ms: Option<u64>,
     /// The lag in the queues that it holds.
     lag: u64,
     queues: usize,
@@ -70,7 +75,13 @@ pub(super) async fn gather(
     let mut connected = BTreeMap::new();
     for (broker, consumers) in &brokers {
         let Some(master) = masters.iter().find(|master| master.name == *broker) else { continue };
-        connected.extend(consumers.connection_set.iter().map(|one| (&one.client_id, (master, consumers, one))));
+        for one in &consumers.connection_set {
+            // The broker that has heard of a member last describes it.
+            let known = connected.entry(&one.client_id).or_insert((master, consumers, one));
+            if one.heartbeat_age_ms <= known.2.heartbeat_age_ms {
+                *known = (master, consumers, one);
+            }
+        }
     }
     let mut queries = Vec::new();
     for (master, consumers, connection) in connected.into_values().take(MAX_ROWS as usize) {
@@ -88,7 +99,12 @@ fn member(
     info: Option<ConsumerRunningInfoBody>,
     progress: &GroupProgress,
 ) -> ConsumerGroupMember {
-    let is_reachable = info.is_some();
+    // A broker cannot ask a gRPC client without a telemetry stream, and Checkback's libraries open none.
+    let is_reachable = if connection.grpc_version.is_some() {
+        connection.heartbeat_age_ms.is_none_or(|age| age < MAX_HEARTBEAT_AGE_MS)
+    } else {
+        info.is_some()
+    };
     let (protocol, version) = connection.protocol_and_version();
     let ConsumerRunningInfoBody { mq_table, properties, status_table, subscription_set, .. } = info.unwrap_or_default();
     // Members of one group may subscribe differently by mistake, so a member's own word counts.
@@ -110,6 +126,7 @@ fn member(
         subscriptions: subscriptions.values().map(MemberSubscription::from).collect(),
         differing_filters: connection.subscriptions.iter().map(MemberSubscription::from).collect(),
         is_reachable,
+        heartbeat_age_ms: connection.heartbeat_age_ms,
         lag: progress.queues.iter().filter(|of| held.contains(&of.queue)).map(QueueProgress::lag).sum(),
         queues: held.len(),
         cached_messages: mq_table.values().map(|queue| queue.cached_msg_count).sum(),

@@ -57,7 +57,7 @@ enum InboxSamplingStatus {
     /// No message comes again.
     NotNeeded,
     NoConsumer,
-    /// No consumer has an inbox, or none responded.
+    /// No consumer or relay has reported an inbox.
     NoResponse,
     Sampled,
 }
@@ -82,12 +82,12 @@ pub(crate) async fn plan(
     let retries = console.admin.retries_left_by_skip(&group, &topic, target).await?;
     let consumers = GroupConsumers::fetch(&console.admin, &group).await?;
     let InboxSkipCounts { sampled, skips } =
-        if consumers.is_empty() { InboxSkipCounts::default() } else { consumers.sample(&moves).await };
+        if again == 0 { InboxSkipCounts::default() } else { consumers.sample(&moves).await };
     let state = match (again, consumers.is_empty(), sampled) {
         (0, ..) => InboxSamplingStatus::NotNeeded,
-        (_, true, _) => InboxSamplingStatus::NoConsumer,
+        (_, true, 0) => InboxSamplingStatus::NoConsumer,
         (_, false, 0) => InboxSamplingStatus::NoResponse,
-        (_, false, _) => InboxSamplingStatus::Sampled,
+        _ => InboxSamplingStatus::Sampled,
     };
     let row = |QueueOffsetReset { queue, from, to }| OffsetMove {
         broker: queue.broker_name,

@@ -10,6 +10,8 @@ import { test as base, inspector } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
 
 const PROGRAMS = resolve(process.env.BUILT_PROGRAMS ?? "../../../../target/debug");
+/** `make -C txn/clients/python example` writes it. */
+const PYTHON_EXAMPLE = resolve("../../../../target/contract-python/example");
 const env = { ...process.env, PATH: `${PROGRAMS}:${process.env.PATH}`, COLUMNS: "400" };
 /** A JVM starts slowly on a busy machine. */
 const START_MS = 240_000;
@@ -127,6 +129,22 @@ export class Cluster {
     await shell(`mq outbox schema sqlite | sqlite3 ${file}`);
     const { stop } = this.start(["mq", "relay", "-n", this.nameServer, "--database", `sqlite://${file}`]);
     return { stop, sql: (statement: string) => succeed(`sqlite3 -cmd '.timeout 10000' ${file} "${statement}"`) };
+  }
+
+  /** Starts the group `loyalty` on `ORDER_EVENTS`, with its inbox in the relay's database. */
+  async startPythonConsumer() {
+    const database = `sqlite:///${this.directory}/shop.db`;
+    await this.start([PYTHON_EXAMPLE, "--database", database, "--broker", this.nameServer]).printed(/^ready/);
+  }
+
+  /** Starts a name server, a broker and a console as three programs, and returns the broker. */
+  async startApart() {
+    this.nameServer = await this.start(["mq", "namesrv", "--port", "0"]).printed(/^name server\s+(\S+)/);
+    const flags = ["--store", `${this.directory}/store`, "--port", "0", ...SETTINGS.flatMap((line) => ["--set", line])];
+    const broker = this.start(["mq", "broker", "-n", this.nameServer, ...flags]);
+    await broker.printed(/^ready/);
+    this.console = await this.startConsole();
+    return broker;
   }
 
   /** Returns once `shipping` is stuck, and `points` has handled the payments that were committed. */

@@ -15,6 +15,9 @@ pub struct Connection {
     /// The version of a gRPC client's library. Other clients have none, and Apache's broker does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc_version: Option<String>,
+    /// Checkback's own field: the time since a gRPC client's last heartbeat.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub heartbeat_age_ms: Option<u64>,
     pub language: String,
     /// Checkback's own field: a consumer's filters for the topics on which the members of its group differ.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -441,6 +441,10 @@ fn connections(broker: &Broker, members: &[RegisteredClient], consumer_group: Op
         client_addr: member.connection.peer().to_string(),
         client_id: member.id.to_string(),
         grpc_version: member.grpc_version.as_deref().map(str::to_owned),
+        heartbeat_age_ms: member
+            .grpc_version
+            .is_some()
+            .then(|| broker.clock.uptime().saturating_sub(member.last_heartbeat).as_millis() as u64),
         language: member.language.name().to_owned(),
         subscriptions: consumer_group
             .map(|group| broker.peers.clients.differing_filters(group, member.connection.id()))

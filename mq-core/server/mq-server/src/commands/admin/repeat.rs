@@ -172,8 +172,10 @@ pub(super) async fn inbox_skip_remark(
     }
     match GroupConsumers::fetch(admin, group).await {
         Err(error) => unknown(&format!("querying it failed: {error}")),
-        Ok(consumers) if consumers.is_empty() => unknown("no consumer is connected to query it"),
         Ok(consumers) => match consumers.sample(resets).await {
+            InboxSkipCounts { sampled: 0, .. } if consumers.is_empty() => {
+                unknown("no consumer is connected to query it")
+            }
             InboxSkipCounts { sampled: 0, .. } => unknown("no inbox responded"),
             sample => sample_text(sample, group, again),
         },

@@ -33,16 +33,23 @@ pub(super) async fn table(admin: &Admin, group: &str, wanted: Option<&str>) -> R
     {
         bail!("{wanted} is not connected: see `mq admin group clients {group}`");
     }
+    let grpc_clients = grpc_clients(admin, group).await?;
+    let grpc_remark = || format!("gRPC consumers report no statistics; see `mq admin group progress {group}`");
     let mut remark = String::new();
     for (client, master) in members {
         match admin.running_info(&master, group, &client).await {
             Ok(info) if info.is_of_grpc_client() => {
-                remark = format!("gRPC consumers report no statistics; see `mq admin group progress {group}`");
+                remark = grpc_remark();
                 for subscription in info.subscription_set {
                     table.row(empty_row(&client, subscription.topic.into()));
                 }
             }
             Ok(info) => rows(&mut table, &client, &info),
+            // A broker cannot ask a gRPC client without a telemetry stream, and Checkback's libraries open none.
+            Err(_) if grpc_clients.contains(&client) => {
+                remark = grpc_remark();
+                table.row(empty_row(&client, Value::Null));
+            }
             Err(error) => {
                 tracing::warn!(client, %error, "the consumer does not report its status");
                 table.row(empty_row(&client, Value::Null));
@@ -62,8 +69,7 @@ pub(super) async fn stuck_keys(admin: &Admin, group: &str) -> Result<OutputTable
         table = table.remark(groups::offline_remark(admin, group).await?);
     }
     // gRPC consumers report nothing, but their brokers see which messages they return.
-    let connections = admin.consumers(group).await?.into_iter().flat_map(|(_, consumers)| consumers.connection_set);
-    let grpc_clients: Vec<_> = connections.filter(|it| it.grpc_version.is_some()).map(|it| it.client_id).collect();
+    let grpc_clients = grpc_clients(admin, group).await?;
     members.retain(|client, _| !grpc_clients.contains(client));
     if !grpc_clients.is_empty() {
         reports.push((Value::Null, admin.stuck_pops(group).await?));
@@ -97,6 +103,11 @@ pub(super) async fn stuck_keys(admin: &Admin, group: &str) -> Result<OutputTable
         }
     }
     Ok(table.failures(failures))
+}
+
+async fn grpc_clients(admin: &Admin, group: &str) -> Result<Vec<String>> {
+    let connections = admin.consumers(group).await?.into_iter().flat_map(|(_, consumers)| consumers.connection_set);
+    Ok(connections.filter(|it| it.grpc_version.is_some()).map(|it| it.client_id).collect())
 }
 
 fn empty_row(client: &str, topic: Value) -> Vec<Value> {

@@ -37,11 +37,18 @@ export function Members({ of }: { of: Table<Member> }) {
 
 function Client({ of }: { of: Member }) {
   const t = useText();
+  const silence = of.heartbeatAgeMs != null && duration(of.heartbeatAgeMs);
   const subscriptions = of.subscriptions.map(({ topic, expression }) => `${topic} (${expression})`);
   return (
     <details>
       <summary>
-        <code>{of.client}</code> {!of.isReachable && <Pill tone="warn">{t("No response", "无响应")}</Pill>}
+        <code>{of.client}</code>{" "}
+        {of.isReachable ? (
+          <Pill tone="good">{t("Online", "在线")}</Pill>
+        ) : (
+          <Pill tone="warn">{t("No response", "无响应")}</Pill>
+        )}
+        {silence && <small>{t(`Last heartbeat ${silence} ago`, `最近一次心跳在 ${silence} 前`)}</small>}
         {of.differingFilters.map(({ topic, expression }) => (
           <div key={topic}>
             <Pill tone="warn">{t("Different filter", "过滤条件不一致")}</Pill> {topic} ({expression})

@@ -109,11 +109,11 @@ function aboutInbox({ state, sampled, skips }: Plan["inbox"]): Text {
     ];
   if (state === "noConsumer")
     return [
-      "No consumer is online, so its inbox cannot be queried. An inbox skips each message that it has handled before.",
-      "没有在线的消费者，无法查询收件箱。收件箱会跳过已处理过的消息。",
+      "No consumer is online, and no relay reports the group's inbox. An inbox skips each message that it has handled before.",
+      "没有在线的消费者，也没有投递进程报告该消费组的收件箱。收件箱会跳过已处理过的消息。",
     ];
   return [
-    "The consumers report no inbox. They may handle each of these messages a second time.",
-    "消费者未报告收件箱，这些消息可能会被再次处理。",
+    "No consumer or relay has reported an inbox. That of a consumer in Go, Python, Spring or TypeScript is visible only through a relay on its database. Without an inbox, each of these messages is handled a second time.",
+    "没有消费者或投递进程报告收件箱。Go、Python、Spring 和 TypeScript 消费者的收件箱只能通过其数据库上的投递进程查询。若没有收件箱，这些消息都会被再次处理。",
   ];
 }
