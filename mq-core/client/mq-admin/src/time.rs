@@ -82,6 +82,12 @@ pub fn nearest_plausible(time: UnixMillis) -> UnixMillis {
     UnixMillis(time.0.min(now().plus(MAX_AHEAD).0).max(EARLIEST.0))
 }
 
+/// Writes a time in UTC, in a form that people and [`parse_point`] read.
+#[must_use]
+pub fn format_point(time: UnixMillis) -> String {
+    Timestamp::from_millisecond(time.0).map_or_else(|_| time.0.to_string(), |time| time.to_string())
+}
+
 /// Stops at 0, because a broker takes a negative time for the end of a queue.
 fn before(now: UnixMillis, ago: Duration) -> UnixMillis {
     UnixMillis(now.0.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX)).max(0))

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use mq_admin::shell::{self, quoted};
-use mq_admin::time::nearest_plausible;
+use mq_admin::time::{format_point, nearest_plausible};
 use mq_client::UnixMillis;
 
 pub(crate) struct CommandLineFactory {
@@ -54,9 +54,9 @@ impl CommandLine<'_> {
         value.into_iter().fold(self, |line, value| line.option(name, value))
     }
 
-    /// Adds a bound on the time of stored messages. `mq` rejects an implausible one, and the nearest plausible one selects the same.
+    /// Adds a time in a readable form. `mq` rejects an implausible one, and the nearest plausible one selects the same messages.
     pub(crate) fn time_bound(self, name: &str, millis: Option<i64>) -> Self {
-        self.optional(name, millis.map(|millis| nearest_plausible(UnixMillis(millis)).0))
+        self.optional(name, millis.map(|millis| format_point(nearest_plausible(UnixMillis(millis)))))
     }
 
     pub(crate) fn end(self) -> String {

@@ -132,6 +132,14 @@ pub(crate) fn none_if_denied<T>(response: Result<T, ClientError>) -> Result<Opti
     }
 }
 
+/// Rejects a span that ends before it begins, because its empty result would look like an answer.
+pub(crate) fn check_span(since: Option<i64>, until: Option<i64>) -> Result<(), ApiError> {
+    if since.zip(until).is_some_and(|(since, until)| since > until) {
+        return Err(ApiError::invalid("`since` is after `until`"));
+    }
+    Ok(())
+}
+
 /// Rejects an action unless the operator has typed the name of its target.
 pub(crate) fn confirmed(typed: &str, name: &str) -> Result<(), ApiError> {
     if typed == name {

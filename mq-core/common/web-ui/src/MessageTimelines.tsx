@@ -1,5 +1,6 @@
 // What became of each message with a key. The sentences are those of `mq explain`, which speaks English.
 import { type ReactNode, useState } from "react";
+import { CodeSpans } from "./CodeSpans";
 import { duration, elapsed } from "./duration";
 import { Pill } from "./Pill";
 import { type Text, useText } from "./preferences";
@@ -119,9 +120,13 @@ function MessageTimeline<R extends Remedy>({
             <div className="action">
               {remedy && <b className="bad">{t(...REASONS[remedy.action])}</b>}
               <span className="bad" lang={lang}>
-                {why}
+                {typeof why === "string" ? <CodeSpans>{why}</CodeSpans> : why}
               </span>
-              {(remedy && renderRemedy(remedy)) || <span lang={lang}>{fix}</span>}
+              {(remedy && renderRemedy(remedy)) || (
+                <span lang={lang}>
+                  <CodeSpans>{fix}</CodeSpans>
+                </span>
+              )}
             </div>
           </li>
         ))}

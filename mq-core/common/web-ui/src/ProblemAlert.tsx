@@ -1,5 +1,6 @@
 import { Alert } from "antd";
 import { createContext, use } from "react";
+import { CodeSpans } from "./CodeSpans";
 import { type Text, useText } from "./preferences";
 import type { Problem } from "./problem";
 
@@ -14,7 +15,7 @@ export function ProblemAlert({ problem }: { problem?: Problem }) {
   const title = t(...(titles[problem.name] ?? ["The request did not succeed.", "请求未成功。"]));
   const detail = (
     <span lang="en">
-      <code>{problem.name}</code>: {problem.message}
+      <code>{problem.name}</code>: <CodeSpans>{problem.message}</CodeSpans>
     </span>
   );
   return <Alert showIcon type={problem.isTemporary ? "warning" : "error"} title={title} description={detail} />;

@@ -1,5 +1,6 @@
 // What the pages of the shop and of the console share. It imports neither of them.
 export * from "./Action";
+export * from "./CodeSpans";
 export * from "./Command";
 export * from "./duration";
 export * from "./Frame";

@@ -18,7 +18,7 @@ use super::{GroupPath, SearchQuery};
 use crate::command_lines::CommandLine;
 use crate::console::Console;
 use crate::json_body::JsonBody;
-use crate::problem::{ApiError, ApiResult, confirmed};
+use crate::problem::{ApiError, ApiResult, check_span, confirmed};
 use crate::tables::{MAX_ROWS, Page, PageQuery, Table, non_empty, unknown_page};
 
 /// A change responds after this time, so that its page can show the progress.
@@ -70,6 +70,7 @@ impl DeadLetterConditions {
         states: &[DeadLetterState],
         from: Option<&str>,
     ) -> Result<DeadLetterScan<'c>, ApiError> {
+        check_span(self.since, self.until)?;
         let filter = DeadLetterFilter {
             states: states.to_vec(),
             error: self.error.clone(),
@@ -90,7 +91,7 @@ impl DeadLetterConditions {
     fn line<'c>(&self, console: &'c Console, words: &str, group: &str) -> CommandLine<'c> {
         let line = console.lines.admin(words).argument(group).optional("error", self.error.as_ref());
         let line = line.optional("key", self.key.as_ref()).optional("topic", self.topic.as_ref());
-        line.optional("from", self.since).optional("until", self.until)
+        line.time_bound("from", self.since).time_bound("until", self.until)
     }
 }
 

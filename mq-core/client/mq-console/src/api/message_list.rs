@@ -5,16 +5,21 @@ use std::ops::ControlFlow;
 
 use axum::Json;
 use axum::extract::{Extension, Query};
+use futures_util::future::join_all;
 use mq_admin::Admin;
 use mq_client::{ClientError, Filter, MessageQueue, QueueOffset, ReceivedMessage, UnixMillis};
 use mq_protocol::message_id::parse_offset_id;
+use mq_protocol::topic;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::messages::{self, Message};
 use crate::console::Console;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiError, ApiResult, check_span, none_if_denied};
 use crate::tables::{Page, PageQuery, non_empty, unknown_page};
+
+/// A search by id asks about this many topics at once, and ends after the first of them that has the message.
+const CONCURRENT_SEARCHES: usize = 32;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct MessageFilter {
@@ -23,7 +28,7 @@ pub(crate) struct MessageFilter {
     /// One of the messages' KEYS. The newest 32 messages of each broker are found.
     #[serde(default, deserialize_with = "non_empty")]
     key: Option<String>,
-    /// An offset id, or a unique key. A unique key needs its topic.
+    /// An offset id, or a unique key. Without a topic, all topics are searched.
     #[serde(default, deserialize_with = "non_empty")]
     id: Option<String>,
     /// Without `since`, `until` and `offset`, the page has the newest messages, newest first.
@@ -87,11 +92,10 @@ pub(crate) async fn list(
     Query(filter): Query<MessageFilter>,
     Query(paging): Query<PageQuery>,
 ) -> ApiResult<Page<Message>> {
+    check_span(filter.since, filter.until)?;
     let lines = &console.lines;
     let (found, command) = match (&filter.topic, &filter.key, &filter.id) {
-        (None, _, Some(id)) => {
-            (messages::find(&console, id).await?.into_iter().collect(), lines.admin("message get").argument(id).end())
-        }
+        (None, _, Some(id)) => Box::pin(find_in_any_topic(&console, id)).await?,
         (Some(topic), _, Some(id)) => {
             let line = lines.admin("message get").argument(id);
             let found = console.admin.messages_by_key(topic, id, true).await?;
@@ -107,9 +111,36 @@ pub(crate) async fn list(
             (console.admin.messages_by_key(topic, key, false).await?, command)
         }
         (Some(topic), None, None) => return list_topic(&console, topic, &filter, &paging).await.map(Json),
-        (None, _, None) => return Err(ApiError::invalid("name a topic, or the offset id of a message")),
+        (None, _, None) => return Err(ApiError::invalid("name a topic, or the id of a message")),
     };
     Ok(Json(paging.cut(found.iter().map(Message::from).collect(), command)?))
+}
+
+/// Returns the messages with this id in the topics that the user may search, and the command that shows them.
+async fn find_in_any_topic(console: &Console, id: &str) -> Result<(Vec<ReceivedMessage>, String), ApiError> {
+    // Both kinds of id look alike.
+    if parse_offset_id(id).is_some()
+        && let Some(message) = messages::find(console, id).await?
+    {
+        return Ok((vec![message], console.lines.admin("message get").argument(id).end()));
+    }
+    let topics = console.admin.user_topics().await?;
+    // A delayed message reaches its topic only when it is due.
+    let waiting = [topic::TIMER.to_owned(), topic::SCHEDULE.to_owned()];
+    let mut found = Vec::new();
+    for some in topics.chunks(CONCURRENT_SEARCHES).chain([waiting.as_slice()]) {
+        let mut searches = Vec::new();
+        for topic in some {
+            searches.push(console.admin.messages_by_key(topic, id, true));
+        }
+        for result in join_all(searches).await {
+            found.extend(none_if_denied(result)?.unwrap_or_default());
+        }
+        if !found.is_empty() {
+            break;
+        }
+    }
+    Ok((found, console.lines.mq("explain").argument(id).end()))
 }
 
 async fn list_topic(
@@ -141,7 +172,7 @@ async fn list_topic(
     let line = line.option("count", paging.limit());
     if (since, until, offset) == (&None, &None, &None) {
         let rows = newest(&console.admin, ranges, paging.limit()).await?;
-        let command = line.optional("from", rows.last().map(|oldest| oldest.stored_at)).end();
+        let command = line.time_bound("from", rows.last().map(|oldest| oldest.stored_at)).end();
         return Ok(Page { rows, next: None, total: None, command });
     }
     let span = TimeRange { since: *since, until: *until };

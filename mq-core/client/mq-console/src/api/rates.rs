@@ -96,7 +96,7 @@ pub(crate) async fn set_pause(
         console.admin.resume_group(&group).await?;
         (format!("group {group} is resumed"), "group resume")
     };
-    let command = console.lines.admin(words).argument(&group).optional("until", until).end();
+    let command = console.lines.admin(words).argument(&group).time_bound("until", until).end();
     Ok(Json(ActionResponse { done, command: Some(command) }))
 }
 

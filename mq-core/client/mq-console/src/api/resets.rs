@@ -3,7 +3,7 @@
 
 use axum::Json;
 use axum::extract::{Extension, Path, Query};
-use mq_admin::time::TimeSpec;
+use mq_admin::time::{TimeSpec, format_point};
 use mq_admin::{GroupConsumers, InboxSkipCounts, OffsetResetTarget, QueueOffsetReset};
 use mq_client::{MessageQueue, QueueOffset};
 use schemars::JsonSchema;
@@ -67,6 +67,14 @@ fn target(to: &str) -> Result<OffsetResetTarget, ApiError> {
     Ok(time.resolve(mq_client::now()))
 }
 
+/// Writes a point in time for people, and leaves the other forms as they are.
+fn readable(to: &str) -> String {
+    match to.parse::<TimeSpec>() {
+        Ok(TimeSpec::At(time)) => format_point(time),
+        _ => to.to_owned(),
+    }
+}
+
 /// The dry run. It changes nothing.
 pub(crate) async fn plan(
     Extension(console): Extension<Console>,
@@ -95,7 +103,8 @@ pub(crate) async fn plan(
         from: from.map(|from| from.0),
         to: to.0,
     };
-    let command = console.lines.admin("offset reset").argument(&group).argument(&topic).option("to", to).end();
+    let command =
+        console.lines.admin("offset reset").argument(&group).argument(&topic).option("to", readable(&to)).end();
     let moves = Table { rows: moves.into_iter().map(row).collect(), command };
     Ok(Json(OffsetResetPlan { moves, again, skipped, retries, inbox: InboxDedupForecast { state, sampled, skips } }))
 }
@@ -117,6 +126,7 @@ pub(crate) async fn apply(
 ) -> ApiResult<ActionResponse> {
     confirmed(&confirm, &group)?;
     console.admin.reset(&group, &topic, target(&to)?).await?;
+    let to = readable(&to);
     let command = console.lines.admin("offset reset --apply").argument(&group).argument(&topic).option("to", &to).end();
     Ok(Json(ActionResponse { done: format!("group {group} continues in {topic} from {to}"), command: Some(command) }))
 }

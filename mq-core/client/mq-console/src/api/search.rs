@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::TopicPath;
 use super::messages::Message;
 use crate::console::Console;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiError, ApiResult, check_span};
 use crate::tables::{PageQuery, non_empty, unknown_page};
 
 /// Limit of the messages that one request compares with its filter. It keeps a search for something rare from occupying a broker.
@@ -57,6 +57,7 @@ pub(crate) async fn search(
     Query(paging): Query<PageQuery>,
 ) -> ApiResult<MessageSearchPage> {
     let MessageSearchQuery { tags, property, body, since, until, tail } = query;
+    check_span(since, until)?;
     let is_tail = tail == Some(true);
     if is_tail && since.or(until).is_some() {
         return Err(ApiError::invalid("`tail` cannot be combined with `since` or `until`"));

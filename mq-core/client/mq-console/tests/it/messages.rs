@@ -45,6 +45,7 @@ async fn a_sent_message_is_found_tracked_traced_explained_and_resent() {
     let (id, offset_id) = (text(&sent["id"]), text(&sent["offsetId"]));
     for query in [
         format!("topic=orders&id={id}"),
+        format!("id={id}"),
         format!("id={offset_id}"),
         format!("topic=orders&id={offset_id}"),
         "topic=orders&key=order-7".into(),

@@ -18,7 +18,7 @@ async fn status_follows_each_change_of_rate_or_pause() {
     console.until("/api/groups/packers", |group| group["lag"] == 4).await;
 
     let end = mq_client::now().0 + 86_400_000;
-    let timed_pause = format!("pause packers --until {end}");
+    let timed_pause = format!("pause packers --until {}", mq_admin::time::format_point(mq_client::UnixMillis(end)));
     for (path, body, command, expected) in [
         ("rate", json!({"perSecond": 2}), "rate packers 2", json!([2, false, null, 2.0])),
         ("pause", json!({"paused": true}), "pause packers", json!([2, true, null, null])),

@@ -45,3 +45,11 @@ async fn command_has_plausible_times_when_a_read_has_wider_bounds() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn span_that_ends_before_it_begins_is_invalid() {
+    let (console, _cluster) = TestConsole::start(ClusterOptions::default(), 1).await;
+    for path in ["/api/messages?topic=orders&", "/api/topics/orders/search?", "/api/dead-letters/packers?"] {
+        assert_eq!(problem(console.request(Method::GET, &format!("{path}since=2&until=1"))).await, "invalid", "{path}");
+    }
+}

@@ -228,6 +228,7 @@ withCluster(
     await page.goto(`${cluster.console}explain?key=order-7`);
     await expect(page.getByText("row #2 of the outbox was rejected")).toBeVisible();
     await expect(page.getByText("mq outbox retry 2")).toBeVisible();
+    await expect(panel(page, "Timeline")).not.toContainText("`");
     await inspect(page, "console-outbox-explain");
 
     await relay.stop();

@@ -35,6 +35,32 @@ export function Field({
   );
 }
 
+type TimeBinding = Omit<FieldProps, "label">;
+
+/** The two ends of a span. A form with an end before its beginning is not sent. */
+export function TimeSpanFields({ since, until }: { since: TimeBinding; until: TimeBinding }) {
+  const t = useText();
+  const isReversed = Date.parse(since.value) > Date.parse(until.value);
+  return (
+    <>
+      <Field label={t("From", "开始时间")} type="datetime-local" step={1} {...since} />
+      <Field
+        label={t("Until", "结束时间")}
+        type="datetime-local"
+        step={1}
+        min={since.value}
+        aria-invalid={isReversed}
+        {...until}
+      />
+      {isReversed && (
+        <p role="alert" className="bad">
+          {t("From must not be after Until.", "开始时间不能晚于结束时间。")}
+        </p>
+      )}
+    </>
+  );
+}
+
 export function Lines({ label, value, onChange, rows, required }: FieldProps & { rows: number; required?: boolean }) {
   return (
     <Labelled label={label}>

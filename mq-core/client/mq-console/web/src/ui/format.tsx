@@ -1,5 +1,5 @@
 // How numbers, times and names look. A value that the broker does not report is a dash.
-import { duration, Pill, type Text, type Tone, useText } from "@checkback/ui";
+import { CodeSpans, duration, Pill, type Text, type Tone, useText } from "@checkback/ui";
 import { Link } from "wouter";
 import { address } from "./address";
 
@@ -59,8 +59,11 @@ export const English = ({ children }: { children: Maybe<string> }) => <Sentence 
 
 /** Words in backticks are code. */
 export function Sentence({ lang, children }: { lang: string; children: Maybe<string> }) {
-  const parts = text(children).split("`");
-  return <span lang={lang}>{parts.map((part, place) => (place % 2 ? <code key={place}>{part}</code> : part))}</span>;
+  return (
+    <span lang={lang}>
+      <CodeSpans>{text(children)}</CodeSpans>
+    </span>
+  );
 }
 
 /** A bar for a share. The number stands beside it, so screen readers skip the bar. */

@@ -1,5 +1,5 @@
 // Moves a group's offsets in a topic. The dialog shows the dry run first, and only then takes the confirmation.
-import { Command, Loaded, Rows, StatList, type Text, useText } from "@checkback/ui";
+import { body, Command, Loaded, Rows, StatList, type Text, useText } from "@checkback/ui";
 import { Alert } from "antd";
 import { type ReactNode, useId } from "react";
 import { type Api, api, ONCE, useResponse } from "../../api/client";
@@ -7,13 +7,19 @@ import { NEEDS } from "../../api/needs";
 import { Change } from "../../ui/Change";
 import { Choice, Field } from "../../ui/fields";
 import { AlertCount, count, localTime } from "../../ui/format";
-import { translated } from "../../ui/Outcome";
 
 type Plan = Api["OffsetResetPlan"];
 
 const HOUR_MS = 3_600_000;
 
 const target = ({ to, time }: { to: string; time: string }) => (to === "time" ? String(Date.parse(time)) : to);
+
+function describeTarget({ to, time }: { to: string; time: string }): Text {
+  if (to === "start") return ["the oldest message", "最早的消息"];
+  if (to === "end") return ["the end", "末尾"];
+  const shown = time.replace("T", " ");
+  return [shown, shown];
+}
 
 export function Reset({ group, topics, size }: { group: string; topics: string[]; size?: "small" }) {
   const t = useText();
@@ -27,15 +33,21 @@ export function Reset({ group, topics, size }: { group: string; topics: string[]
       title={t(`Reset the offsets of ${group}`, `重置 ${group} 的位点`)}
       initial={{ topic: topics[0] ?? "", to: "time", time: localTime(Date.now() - HOUR_MS) }}
       confirm={group}
-      act={(values, confirm) =>
-        translated(
+      act={async (values, confirm) => {
+        const { topic } = values;
+        const { command } = await body(
           api.POST("/api/groups/{group}/reset", {
             params: { path: { group } },
-            body: { topic: values.topic, to: target(values), confirm },
+            body: { topic, to: target(values), confirm },
           }),
-          `已重置消费组 ${group} 在 ${values.topic} 中的位点`,
-        )
-      }
+        );
+        const [english, chinese] = describeTarget(values);
+        return {
+          done: `group ${group} continues in ${topic} from ${english}`,
+          chinese: `消费组 ${group} 在 ${topic} 中的位点已重置到 ${chinese}`,
+          command,
+        };
+      }}
       preview={(values, finish) =>
         (values.to !== "time" || values.time) && (
           <DryRun key={JSON.stringify(values)} group={group} topic={values.topic} to={target(values)} finish={finish} />

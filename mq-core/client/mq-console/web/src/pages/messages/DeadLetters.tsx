@@ -8,7 +8,7 @@ import { NEEDS } from "../../api/needs";
 import { BesideApache } from "../../ui/Apache";
 import { useQuery } from "../../ui/address";
 import { QuickChange } from "../../ui/Change";
-import { Field, Filter, Tabs } from "../../ui/fields";
+import { Field, Filter, Tabs, TimeSpanFields } from "../../ui/fields";
 import { AlertCount, count, English, type Label, Name, State, Time, text } from "../../ui/format";
 import { PagePanel } from "../../ui/tables";
 import { MessageLink } from "./columns";
@@ -130,8 +130,7 @@ function ConditionFields() {
       <div className="search">
         <Field label={t("Key", "Key")} {...bind("key")} />
         <Field label={t("Topic", "原主题")} {...bind("topic")} />
-        <Field label={t("From", "开始时间")} type="datetime-local" step={1} {...bind("since")} />
-        <Field label={t("Until", "结束时间")} type="datetime-local" step={1} {...bind("until")} />
+        <TimeSpanFields since={bind("since")} until={bind("until")} />
         {query.error && <Link href={addressWith({ error: "" })}>{t("Show all errors", "显示全部错误")}</Link>}
       </div>
     </search>

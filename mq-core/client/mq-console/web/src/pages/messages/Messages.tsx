@@ -2,7 +2,7 @@
 import { Page, useText } from "@checkback/ui";
 import { api, ONCE, usePage } from "../../api/client";
 import { useQuery } from "../../ui/address";
-import { Choice, Field, Search, TopicField, useValues } from "../../ui/fields";
+import { Choice, Field, Search, TimeSpanFields, TopicField, useValues } from "../../ui/fields";
 import { localTime } from "../../ui/format";
 import { PagePanel } from "../../ui/tables";
 import { useMessageColumns } from "./columns";
@@ -68,19 +68,8 @@ function Form({ of }: { of: Query }) {
       />
       <TopicField label={t("Topic", "主题")} required={by !== "id"} {...bind("topic")} />
       {by === "key" && <Field label={t("Key", "Key")} required {...bind("key")} />}
-      {by === "id" && (
-        <Field
-          label={t("Id (an offset id needs no topic)", "消息 ID（Offset ID 无需主题）")}
-          required
-          {...bind("id")}
-        />
-      )}
-      {by === "time" && (
-        <>
-          <Field label={t("From", "开始时间")} type="datetime-local" step={1} {...bind("since")} />
-          <Field label={t("Until", "结束时间")} type="datetime-local" step={1} {...bind("until")} />
-        </>
-      )}
+      {by === "id" && <Field label={t("Id (needs no topic)", "消息 ID（无需主题）")} required {...bind("id")} />}
+      {by === "time" && <TimeSpanFields since={bind("since")} until={bind("until")} />}
       {(by === "time" || by === "tail") && (
         <>
           <Field label={t("Tag", "Tag")} placeholder="paid || refunded" {...bind("tags")} />
