@@ -73,7 +73,22 @@ pub(super) async fn start(
         Some(gateway_id) => store(context, &order, &request.method, gateway_id).await?,
         None => create(context, &order, &request.method, earlier.len()).await?,
     };
-    respond(context, context.gateway.confirm(&gateway_id, return_url.as_deref()).await?).await
+    let report = match context.gateway.confirm(&gateway_id, return_url.as_deref()).await {
+        Err(error @ GatewayError::Internal(_)) => abandon(context, &gateway_id, error).await?,
+        confirmed => confirmed?,
+    };
+    respond(context, report).await
+}
+
+/// Cancels a payment whose confirmation would repeat this error for good, so that the buyer's next attempt is a new payment.
+/// If the confirmation has had its effect and it is too late for that, returns the payment's state.
+async fn abandon(context: &OrderContext, gateway_id: &str, error: GatewayError) -> Result<PaymentReport, OrderError> {
+    let report = context.gateway.cancel(gateway_id).await?;
+    if !matches!(report.status, PaymentStatus::Cancelled | PaymentStatus::Unconfirmed) {
+        return Ok(report);
+    }
+    settlement::settle(context, &report).await?;
+    Err(error.into())
 }
 
 /// Accepts only the shop's own hosts, so that nobody can make a link to the gateway's page that leads on to another site.
@@ -131,17 +146,20 @@ async fn create(
         return Err(OrderError::TooManyPayments(MAX_ATTEMPTS));
     }
     let new = NewPayment { order_id: &order.id, amount_minor: order.amount_minor, currency: &order.currency, method };
-    let gateway_id = match context.gateway.create(new, &format!("{}-{attempt}-{method}", order.id)).await {
+    let (reason, error) = match context.gateway.create(new, &format!("{}-{attempt}-{method}", order.id)).await {
+        Ok(gateway_id) => return store(context, order, method, gateway_id).await,
         Err(GatewayError::Rejected(reason) | GatewayError::NotFound(reason)) => {
-            let payment = Model::rejected(order, method.to_owned(), reason.clone(), context.clock.now_ms());
-            let tx = context.txn.begin().await?;
-            database::insert_all::<ActiveModel>(&tx, vec![payment]).await?;
-            tx.commit().await?;
-            return Err(OrderError::PaymentRejected(reason));
+            (reason.clone(), OrderError::PaymentRejected(reason))
         }
-        created => created?,
+        // The row gives the next attempt another key. If the gateway has created a payment after all, nobody confirms it.
+        Err(error @ GatewayError::Internal(_)) => (error.to_string(), OrderError::Gateway(error)),
+        Err(error) => return Err(error.into()),
     };
-    store(context, order, method, gateway_id).await
+    let payment = Model::rejected(order, method.to_owned(), reason, context.clock.now_ms());
+    let tx = context.txn.begin().await?;
+    database::insert_all::<ActiveModel>(&tx, vec![payment]).await?;
+    tx.commit().await?;
+    Err(error)
 }
 
 /// Stores the payment unless the order has an open one, and returns the gateway's id of the stored payment. After `Ok`, no

@@ -161,9 +161,13 @@ async fn refund_rest(context: &OrderContext, payment: &payment::Model) -> Result
     }
     let idempotency_key = format!("{id}-refund-{}-{}", payment.refund_attempts, before.refunds.version);
     match context.gateway.refund(id, before.refundable_minor(), &idempotency_key).await {
-        Err(GatewayError::Rejected(reason)) if context.gateway.payment(id).await?.refunds != before.refunds => {
-            Err(GatewayError::Unavailable(format!("another refund was made at the same time: {reason}")))
+        Err(GatewayError::Rejected(reason) | GatewayError::Internal(reason))
+            if context.gateway.payment(id).await?.refunds != before.refunds =>
+        {
+            Err(GatewayError::Unavailable(format!("a refund was made at the same time: {reason}")))
         }
+        // This key would repeat the error, and the gateway may still make the refund. So an operator decides on a new key.
+        Err(error @ GatewayError::Internal(_)) => Err(GatewayError::Rejected(error.to_string())),
         Err(error) => Err(error),
         Ok(()) => context.gateway.payment(id).await,
     }

@@ -8,6 +8,7 @@ mod deliveries;
 mod disconnects;
 mod feeds;
 mod flash_sale;
+mod gateway_errors;
 mod interfaces;
 mod migrations;
 mod orders;

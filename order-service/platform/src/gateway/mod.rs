@@ -111,6 +111,9 @@ pub enum GatewayError {
     /// The request may have had its effect. It is safe to repeat.
     #[error("the payment gateway is unavailable: {0}")]
     Unavailable(String),
+    /// The request may have had its effect, or may still get it. Its idempotency key gets this error from now on.
+    #[error("the payment gateway had an internal error: {0}")]
+    Internal(String),
     /// The request had no effect, and repeating it will not help.
     #[error("{0}")]
     Rejected(String),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use jiff::fmt::rfc2822::DateTimeParser;
 use reqwest::header::DATE;
-use reqwest::{Certificate, Client, Method, RequestBuilder, Response};
+use reqwest::{Certificate, Client, Method, RequestBuilder, Response, StatusCode};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -25,7 +25,8 @@ pub const WEBHOOK_SIGNATURE_HEADER: &str = "stripe-signature";
 /// Responses have this version's fields, whatever the account's default is.
 const API_VERSION: &str = "2026-09-30.endive";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-const _: () = assert!(REQUEST_TIMEOUT.as_secs() < breaker::OPEN_DURATION.as_secs());
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const _: () = assert!(REQUEST_TIMEOUT.as_secs() + PROBE_TIMEOUT.as_secs() <= breaker::OPEN_DURATION.as_secs());
 /// The largest page that Stripe returns.
 const PAGE_SIZE: &str = "100";
 /// Stripe counts these currencies in other units than ISO 4217 does, so an amount would be off by a factor of 100.
@@ -220,7 +221,12 @@ impl GatewayClient {
             return Err(unavailable("it has failed several times in a row, so it is not called for a while"));
         }
         let response = request.send().await;
-        self.breaker.record_result(response.as_ref().is_ok_and(|response| !response.status().is_server_error()));
+        let is_up = match response.as_ref().ok().map(Response::status) {
+            // One payment can cause this status again and again, which must not keep other buyers from paying.
+            Some(StatusCode::INTERNAL_SERVER_ERROR) => Box::pin(self.probe()).await,
+            status => status.is_some_and(|status| !status.is_server_error()),
+        };
+        self.breaker.record_result(is_up);
         let response = response.map_err(unavailable)?;
         let status = response.status();
         if status.is_success() {
@@ -230,6 +236,7 @@ impl GatewayClient {
         match (status.as_u16(), message) {
             (400 | 402, Some(message)) => Err(GatewayError::Rejected(message)),
             (404, Some(message)) => Err(GatewayError::NotFound(message)),
+            (500, message) => Err(GatewayError::Internal(message.unwrap_or_default())),
             (401 | 403, message) => {
                 tracing::error!(%status, reason = message, "the payment gateway rejects the API key; check GATEWAY_API_KEY");
                 Err(unavailable("it rejects the API key"))
@@ -237,6 +244,12 @@ impl GatewayClient {
             // The other statuses say nothing about this request, such as a rate limit or a concurrent duplicate.
             (_, message) => Err(GatewayError::Unavailable(format!("{status} {}", message.unwrap_or_default()))),
         }
+    }
+
+    /// Returns whether the gateway serves a request that is about no particular payment.
+    async fn probe(&self) -> bool {
+        let request = self.request(Method::GET, "events").query(&[("limit", "1")]).timeout(PROBE_TIMEOUT);
+        request.send().await.is_ok_and(|response| !response.status().is_server_error())
     }
 }
 

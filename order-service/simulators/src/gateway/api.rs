@@ -62,6 +62,10 @@ impl ApiResponse {
         ApiResponse::error(StatusCode::BAD_REQUEST, "invalid_request_error", message)
     }
 
+    fn internal_error() -> ApiResponse {
+        ApiResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "api_error", "An unknown error occurred.")
+    }
+
     fn overloaded() -> ApiResponse {
         ApiResponse::error(StatusCode::SERVICE_UNAVAILABLE, "api_error", "Try again later.")
     }
@@ -128,6 +132,12 @@ impl<T: DeserializeOwned> FromRequest<AppState> for ApiRequest<T> {
 }
 
 impl<T> ApiRequest<T> {
+    /// Responds with 500 without doing the work. Like Stripe, it stores that response for the request's key.
+    async fn fail(&self, app: &AppState) -> ApiResult {
+        let tx = database::begin(&app.ledger.db).await?;
+        self.commit(app, tx, Ok(ApiResponse::internal_error())).await
+    }
+
     /// Commits work that has added an event, and wakes the sender of webhooks.
     async fn commit_with_event(
         &self,
@@ -210,6 +220,9 @@ async fn create(State(app): State<AppState>, request: ApiRequest<CreateForm>) ->
         );
         return Err(ApiResponse::invalid(known));
     };
+    if app.ledger.faults.hits(GatewayFault::FailCreation) {
+        return request.fail(&app).await;
+    }
     let terms = intent::Model {
         order_id: order_id.clone(),
         amount_minor: *amount,
@@ -263,8 +276,17 @@ struct ConfirmForm {
 async fn confirm(State(app): State<AppState>, Path(id): Path<String>, request: ApiRequest<ConfirmForm>) -> ApiResult {
     let return_url = request.form.return_url.as_deref().map(parse_return_url).transpose()?;
     reject_if(&app, GatewayFault::RejectCharge)?;
+    if app.ledger.faults.hits(GatewayFault::FailCharge) {
+        return request.fail(&app).await;
+    }
     let tx = database::begin(&app.ledger.db).await?;
-    let result = app.ledger.confirm(&tx, &id, return_url).await.map(|row| intent_response(&app, &row));
+    let result = app.ledger.confirm(&tx, &id, return_url).await.map(|row| {
+        if app.ledger.faults.hits(GatewayFault::HideCharge) {
+            ApiResponse::internal_error()
+        } else {
+            intent_response(&app, &row)
+        }
+    });
     let response = request.commit_with_event(&app, tx, result).await;
     hang_if(&app, GatewayFault::HangCharge).await;
     response
@@ -295,6 +317,9 @@ struct RefundForm {
 
 async fn refund(State(app): State<AppState>, request: ApiRequest<RefundForm>) -> ApiResult {
     reject_if(&app, GatewayFault::RejectRefund)?;
+    if app.ledger.faults.hits(GatewayFault::FailRefund) {
+        return request.fail(&app).await;
+    }
     let is_held = app.ledger.faults.hits(GatewayFault::HoldRefund);
     let status = if is_held { RefundStatus::Pending } else { RefundStatus::Succeeded };
     let tx = database::begin(&app.ledger.db).await?;

@@ -9,6 +9,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct GatewayFaultPlan {
+    /// New payments that get a 500, which their idempotency key repeats.
+    pub fail_creations: u32,
+    /// Charges that have no effect and get a 500, which their idempotency key repeats.
+    pub fail_charges: u32,
+    /// Charges that succeed, but get a 500, which their idempotency key repeats.
+    pub hide_charges: u32,
     /// Charges that are rejected with 503.
     pub reject_charges: u32,
     /// Charges that succeed, but get no response in time.
@@ -19,6 +25,8 @@ pub struct GatewayFaultPlan {
     pub short_charges: u32,
     /// Refunds that stay pending until `POST /pending-refunds`.
     pub hold_refunds: u32,
+    /// Refunds that have no effect and get a 500, which their idempotency key repeats.
+    pub fail_refunds: u32,
     /// Refunds that are rejected with 503.
     pub reject_refunds: u32,
     /// Refunds that succeed, but get no response in time.
@@ -39,11 +47,15 @@ pub struct GatewayFaultPlan {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum GatewayFault {
+    FailCreation,
+    FailCharge,
+    HideCharge,
     RejectCharge,
     HangCharge,
     DeclineCharge,
     ShortCharge,
     HoldRefund,
+    FailRefund,
     RejectRefund,
     HangRefund,
     HideRefund,
@@ -71,11 +83,15 @@ impl FaultInjector {
     pub(super) fn hits(&self, fault: GatewayFault) -> bool {
         let mut plan = self.lock();
         let left = match fault {
+            GatewayFault::FailCreation => &mut plan.fail_creations,
+            GatewayFault::FailCharge => &mut plan.fail_charges,
+            GatewayFault::HideCharge => &mut plan.hide_charges,
             GatewayFault::RejectCharge => &mut plan.reject_charges,
             GatewayFault::HangCharge => &mut plan.hang_charges,
             GatewayFault::DeclineCharge => &mut plan.decline_charges,
             GatewayFault::ShortCharge => &mut plan.short_charges,
             GatewayFault::HoldRefund => &mut plan.hold_refunds,
+            GatewayFault::FailRefund => &mut plan.fail_refunds,
             GatewayFault::RejectRefund => &mut plan.reject_refunds,
             GatewayFault::HangRefund => &mut plan.hang_refunds,
             GatewayFault::HideRefund => &mut plan.hide_refunds,
