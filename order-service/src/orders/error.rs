@@ -29,6 +29,10 @@ pub enum OrderError {
     TooManyUnpaid { product: String, limit: i64 },
     #[error("the gateway charges at least {0}, so a lower amount could never be paid")]
     BelowMinimum(String),
+    #[error("the gateway charges only multiples of {0}, so this amount could never be paid")]
+    UnevenAmount(String),
+    #[error("the shop cannot charge {0}, so this amount could never be paid")]
+    UnsupportedCurrency(String),
     #[error("the Idempotency-Key header must have 1 to {max_bytes} printable ASCII characters")]
     InvalidKey { max_bytes: usize },
     #[error("this Idempotency-Key was used for another request: choose a new one")]
@@ -124,9 +128,10 @@ impl From<OrderError> for Problem {
             OrderError::NotRefundable(..) => (StatusCode::CONFLICT, "not_refundable"),
             OrderError::NotClosed(..) => (StatusCode::CONFLICT, "not_closed"),
             OrderError::OrderOfSale => (StatusCode::CONFLICT, "order_of_sale"),
-            OrderError::Amount(..) | OrderError::BelowMinimum(..) => {
-                (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount")
-            }
+            OrderError::Amount(..)
+            | OrderError::BelowMinimum(..)
+            | OrderError::UnevenAmount(..)
+            | OrderError::UnsupportedCurrency(..) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_amount"),
             OrderError::Gateway(cause) => {
                 let detail = "the payment gateway does not respond, or rejects the request; try again";
                 return Problem::new(StatusCode::BAD_GATEWAY, "gateway_unavailable", detail).because(cause);

@@ -178,11 +178,21 @@ fn payable_discount(total_minor: i64, coupon_minor: i64, currency: &str) -> i64 
     if coupon_minor >= total_minor {
         return total_minor;
     }
-    (total_minor - gateway::convertible_charge_minor(currency)).clamp(0, coupon_minor)
+    let discount_minor = (total_minor - gateway::convertible_charge_minor(currency)).clamp(0, coupon_minor);
+    // The rest is rounded up. For example, 0.932 KWD off 18.650 KWD leaves 17.720 KWD.
+    let rounding_minor = (discount_minor - total_minor).rem_euclid(gateway::charge_step_minor(currency));
+    (discount_minor - rounding_minor).max(0)
 }
 
-/// Rejects an amount that is neither free nor high enough for the gateway.
+/// Rejects an amount that the gateway would never charge. A free order passes.
 pub(super) fn require_payable(amount_minor: i64, currency: &str) -> Result<(), OrderError> {
+    if !gateway::supports_currency(currency) {
+        return Err(OrderError::UnsupportedCurrency(currency.to_owned()));
+    }
+    let step_minor = gateway::charge_step_minor(currency);
+    if amount_minor % step_minor != 0 {
+        return Err(OrderError::UnevenAmount(money::display(step_minor, currency)));
+    }
     let minimum_minor = gateway::minimum_charge_minor(currency);
     if (1..minimum_minor).contains(&amount_minor) {
         return Err(OrderError::BelowMinimum(money::display(minimum_minor, currency)));

@@ -141,7 +141,7 @@ async fn coupon_leaves_the_gateways_minimum_to_pay() {
 async fn coupon_leaves_an_amount_that_an_account_in_dollars_can_charge() {
     let shop = TestShop::open().await;
     // Each currency has a rate that is bad for the shop, in minor units for 1 USD.
-    for (currency, per_dollar) in [("GBP", 100), ("JPY", 200), ("INR", 12_000)] {
+    for (currency, per_dollar) in [("GBP", 100), ("JPY", 200), ("INR", 12_000), ("KWD", 330), ("TND", 3_500)] {
         let product =
             NewProduct { name: "Tea".into(), price_minor: 50_000, currency: Some(currency.into()), total_units: 1 };
         let id = currency.to_lowercase();
@@ -154,6 +154,34 @@ async fn coupon_leaves_an_amount_that_an_account_in_dollars_can_charge() {
         let order = shop.place_items("ann", &id, json!({ "items": [{ "product": id }], "coupon": id })).await.row;
         let cents = order.amount_minor * 100 / per_dollar;
         assert!((50..=150).contains(&cents), "{currency}: {cents} cents");
+    }
+}
+
+async fn add_dates(shop: &TestShop, price_minor: i64, currency: &str) {
+    let product = NewProduct { name: "Dates".into(), price_minor, currency: Some(currency.into()), total_units: 9 };
+    Products::new(shop.orders_db.clone()).put("dates", product).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn coupon_leaves_a_multiple_of_ten_in_a_currency_with_three_decimals() {
+    let shop = TestShop::open().await;
+    add_dates(&shop, 18_650, "KWD").await;
+    let coupon = "INSERT INTO coupons (id, user_id, amount_minor, currency, expires_ms, earned_by)
+        VALUES ('odd', 'ann', 932, 'KWD', 4000000000000, 'earlier')";
+    shop.orders_db.execute_unprepared(coupon).await.unwrap();
+    let order = shop.place_items("ann", "k", json!({ "items": [{ "product": "dates" }], "coupon": "odd" })).await.row;
+    assert_eq!(shop.pay_by(CARD, "ann", &order.id).await.status(), 202);
+    assert_eq!((order.discount_minor, shop.gateway_balance().await), (930, 17_720));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn order_that_the_gateway_would_never_charge_is_rejected() {
+    let shop = TestShop::open().await;
+    for currency in ["KWD", "ISK"] {
+        add_dates(&shop, 18_655, currency).await;
+        let request = shop.request(reqwest::Method::POST, "ann", "orders").header("idempotency-key", currency);
+        let response = request.json(&json!({ "items": [{ "product": "dates" }] })).send().await.unwrap();
+        assert_eq!(status_and_name(response).await, (422, "invalid_amount".into()), "{currency}");
     }
 }
 

@@ -6,7 +6,10 @@ mod stripe;
 use futures_util::{StreamExt, stream};
 use thiserror::Error;
 
-pub use self::stripe::{GatewayClient, WEBHOOK_SIGNATURE_HEADER, convertible_charge_minor, minimum_charge_minor};
+pub use self::stripe::{
+    GatewayClient, WEBHOOK_SIGNATURE_HEADER, charge_step_minor, convertible_charge_minor, minimum_charge_minor,
+    supports_currency,
+};
 use crate::signature::{Secret, SignatureError};
 
 /// The limit of concurrent requests for a batch of messages. Stripe allows about 25 requests a second for each endpoint, and

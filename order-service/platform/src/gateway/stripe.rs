@@ -29,8 +29,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const _: () = assert!(REQUEST_TIMEOUT.as_secs() + PROBE_TIMEOUT.as_secs() <= breaker::OPEN_DURATION.as_secs());
 /// The largest page that Stripe returns.
 const PAGE_SIZE: &str = "100";
-/// Stripe counts these currencies in other units than ISO 4217 does, so an amount would be off by a factor of 100.
-const UNSUPPORTED_CURRENCIES: [&str; 3] = ["ISK", "MGA", "UGX"];
+
+/// Returns false for the currencies that Stripe counts in other units than ISO 4217 does. An amount would be off by a factor of 100.
+pub fn supports_currency(currency: &str) -> bool {
+    !matches!(currency, "ISK" | "MGA" | "UGX")
+}
+
+/// Returns the number of which each amount must be a multiple. In Stripe's currencies with three decimals, the last one must be 0.
+pub fn charge_step_minor(currency: &str) -> i64 {
+    if matches!(currency, "BHD" | "JOD" | "KWD" | "OMR" | "TND") { 10 } else { 1 }
+}
 
 /// Returns [the smallest amount that Stripe charges](https://docs.stripe.com/currencies#minimum-and-maximum-charge-amounts)
 /// on an account that settles in this currency.
@@ -59,15 +67,16 @@ pub fn convertible_charge_minor(currency: &str) -> i64 {
     match currency {
         "CAD" | "SGD" => 140,
         "AUD" | "NZD" | "JPY" => 170,
+        "BHD" | "KWD" | "OMR" => 400,
         "AED" | "MYR" | "PLN" | "RON" => 450,
         // This is enough for an account in USD, EUR, GBP or HKD.
         "CNY" => 500,
-        "BRL" | "DKK" => 700,
+        "BRL" | "DKK" | "JOD" => 700,
         "HKD" => 800,
         "NOK" | "SEK" => 1_100,
         "KRW" => 1_500,
         "CZK" | "MXN" => 2_200,
-        "THB" | "TWD" => 3_500,
+        "THB" | "TND" | "TWD" => 3_500,
         "INR" => 9_000,
         "HUF" => 35_000,
         // This is right for USD, EUR, GBP and CHF. Add your currency if it needs more.
@@ -103,7 +112,7 @@ impl GatewayClient {
 
     /// Returns the gateway's id of the new payment. Within a day, the same key returns the same payment.
     pub async fn create(&self, new: NewPayment<'_>, idempotency_key: &str) -> Result<String, GatewayError> {
-        if UNSUPPORTED_CURRENCIES.contains(&new.currency) {
+        if !supports_currency(new.currency) {
             return Err(GatewayError::Rejected(format!("the shop cannot charge {}", new.currency)));
         }
         let method_field = if new.method.starts_with("pm_") { "payment_method" } else { "payment_method_data[type]" };

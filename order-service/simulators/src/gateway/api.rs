@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use shop_platform::access::is_valid_id;
-use shop_platform::gateway::minimum_charge_minor;
+use shop_platform::gateway::{charge_step_minor, minimum_charge_minor};
 use shop_platform::http::{Path, RawBody};
 use shop_platform::signature::constant_time_eq;
 use shop_platform::{database, money};
@@ -208,6 +208,10 @@ async fn create(State(app): State<AppState>, request: ApiRequest<CreateForm>) ->
     if *amount < minimum_minor {
         let minimum = money::display(minimum_minor, &iso_code);
         return Err(ApiResponse::invalid(format!("The amount must be at least {minimum}.")));
+    }
+    let step_minor = charge_step_minor(&iso_code);
+    if *amount % step_minor != 0 {
+        return Err(ApiResponse::invalid(format!("The amount must be a multiple of {step_minor}.")));
     }
     if !order_id.is_empty() && !is_valid_id(order_id) {
         return Err(ApiResponse::invalid("metadata[order_id] must have at most 64 printable ASCII characters."));
