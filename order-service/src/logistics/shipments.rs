@@ -6,7 +6,7 @@ use sea_orm::sea_query::Expr;
 use sea_orm::{ConnectionTrait, FromJsonQueryResult, QueryOrder, QuerySelect};
 use serde::{Deserialize, Serialize};
 use shop_platform::database;
-use shop_platform::events::{OrderItem, OrderPaid, OrderTask};
+use shop_platform::events::{OrderItem, OrderPaid, OrderTask, tag};
 use shop_platform::partners::ParcelReceipt;
 use txn_sdk::ReceivedMessage;
 
@@ -125,15 +125,14 @@ fn select_states<'i>(order_ids: impl Iterator<Item = &'i String>) -> Select<Enti
     shipments.select_only().columns([Column::OrderId, Column::State])
 }
 
-/// Describes the state of an order's shipment for `mq explain`.
+/// Describes for `mq explain` what a message did to an order's shipment, whatever became of the parcel later.
 pub(super) async fn describe(db: DatabaseConnection, message: ReceivedMessage) -> Option<String> {
     let order_id = message.keys().next()?;
     let shipment = find(&db, order_id).await.ok()??;
-    Some(match (shipment.state, shipment.tracking_id) {
-        (ShipmentState::Due, _) => "parcel: packed".to_owned(),
-        (ShipmentState::Cancelled, _) => "parcel: cancelled".to_owned(),
-        (ShipmentState::Sent, tracking_id) => format!("parcel: {}", tracking_id.unwrap_or_default()),
-    })
+    if message.tags() == Some(tag::PAID) {
+        return Some("parcel: packed".to_owned());
+    }
+    (shipment.state == ShipmentState::Cancelled).then(|| "parcel: cancelled".to_owned())
 }
 
 pub async fn find(db: &impl ConnectionTrait, order_id: &str) -> Result<Option<Shipment>, DbErr> {

@@ -21,6 +21,8 @@ use super::tables::order;
 const ORDER_PARTS: i64 = 20;
 const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 const LIST_LIMIT: u64 = 100;
+/// The expiry of a revoked coupon. An order that has read its clock before the revocation must find it expired too.
+const REVOKED_EXPIRY_MS: i64 = 0;
 
 /// Returns the most that the coupon covers.
 pub(super) async fn discount(
@@ -71,20 +73,18 @@ pub(super) async fn release(tx: &impl ConnectionTrait, order: &order::Model) -> 
 }
 
 /// Takes back the coupon that the order earned, because its money goes back. If another order uses the coupon, that order
-/// keeps its price. The coupon expires then, so that nobody can use it once more.
-pub(super) async fn revoke(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<(), DbErr> {
-    let earned_here = || Column::EarnedBy.eq(order_id);
-    Entity::delete_many().filter(earned_here()).filter(Column::OrderId.is_null()).exec(tx).await?;
-    let expire = Entity::update_many().col_expr(Column::ExpiresMs, Expr::value(now_ms));
-    expire.filter(earned_here()).exec(tx).await.map(drop)
+/// keeps its price. The coupon expires, and its row stays as the record that it was issued.
+pub(super) async fn revoke(tx: &impl ConnectionTrait, order_id: &str) -> Result<(), DbErr> {
+    let expire = Entity::update_many().col_expr(Column::ExpiresMs, Expr::value(REVOKED_EXPIRY_MS));
+    expire.filter(Column::EarnedBy.eq(order_id)).exec(tx).await.map(drop)
 }
 
 /// Takes back the coupon that the order earned, at its buyer's request. Fails if another order uses it, because the buyer would
 /// keep that discount. The transaction must then be rolled back.
-pub(super) async fn revoke_unused(tx: &impl ConnectionTrait, order_id: &str, now_ms: i64) -> Result<(), OrderError> {
-    revoke(tx, order_id, now_ms).await?;
-    let remaining = Entity::find().filter(Column::EarnedBy.eq(order_id)).lock_exclusive().one(tx).await?;
-    remaining.and_then(|coupon| coupon.order_id).map_or(Ok(()), |used_by| Err(OrderError::CouponUsed(used_by)))
+pub(super) async fn revoke_unused(tx: &impl ConnectionTrait, order_id: &str) -> Result<(), OrderError> {
+    revoke(tx, order_id).await?;
+    let revoked = Entity::find().filter(Column::EarnedBy.eq(order_id)).lock_exclusive().one(tx).await?;
+    revoked.and_then(|coupon| coupon.order_id).map_or(Ok(()), |used_by| Err(OrderError::CouponUsed(used_by)))
 }
 
 /// Describes for `mq explain` what a paid order earned.

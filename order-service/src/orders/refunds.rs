@@ -28,7 +28,7 @@ pub(super) async fn request(context: &OrderContext, user_id: &str, id: &str) -> 
     reader::read_own_row(&context.db, user_id, id).await?;
     let (mut tx, order) = begin(context, id).await?;
     if !order.row.state.is_refund() {
-        coupons::revoke_unused(&tx, id, now_ms).await?;
+        coupons::revoke_unused(&tx, id).await?;
         start(&mut tx, &order, OrderTransition::Refund, now_ms).await?;
     }
     tx.commit().await?;
@@ -44,7 +44,7 @@ pub(super) async fn request_return(context: &OrderContext, user_id: &str, id: &s
         if !matches!(order.row.state, OrderState::Shipped | OrderState::Completed) {
             return Err(OrderError::NotShipped(order.row.state));
         }
-        coupons::revoke_unused(&tx, id, now_ms).await?;
+        coupons::revoke_unused(&tx, id).await?;
         set_time(&tx, id, order::Column::ReturningMs, now_ms).await?;
     }
     tx.commit().await?;
@@ -57,7 +57,7 @@ pub(super) async fn accept_return(context: &OrderContext, id: &str) -> Result<Or
     let now_ms = context.clock.now_ms();
     let (mut tx, order) = begin(context, id).await?;
     if !order.row.state.is_refund() {
-        coupons::revoke(&tx, id, now_ms).await?;
+        coupons::revoke(&tx, id).await?;
         start(&mut tx, &order, OrderTransition::Return, now_ms).await?;
     }
     if order.row.shipped_ms.is_some() && order.row.returned_ms.is_none() {
@@ -209,7 +209,7 @@ pub(super) async fn mark_refunded(tx: &mut Transaction, order: &Order, now_ms: i
     }
     coupons::release(tx, row).await?;
     // The gateway's own staff may refund an order whose coupon is used. Then the shop bears it.
-    coupons::revoke(tx, &row.id, now_ms).await?;
+    coupons::revoke(tx, &row.id).await?;
     // The units of a shipped order return with its goods, and not with its money.
     if row.shipped_ms.is_none() {
         stock::release(tx, slice::from_ref(order)).await?;

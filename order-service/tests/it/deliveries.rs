@@ -424,6 +424,22 @@ async fn a_sent_parcel_is_recalled_if_its_order_was_refunded_as_not_shipped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn timeline_keeps_the_packing_of_a_cancelled_parcel() {
+    let fixture = LogisticsNotificationsFixture::open().await;
+    let orders = ["order".to_owned()];
+    fixture.pay(&orders).await;
+    eventually("the parcel is sent", async || fixture.shipments().await.sent == 1).await;
+    fixture.refund(&orders).await;
+    let admin = Admin::new(ClientOptions::new(fixture.cluster.name_servers())).unwrap();
+    eventually("both effects", async || {
+        let timeline = admin.explain("order", Some(events::ORDER_EVENTS)).await.unwrap().timeline;
+        let effects: Vec<String> = timeline.into_iter().filter_map(|step| step.effect).collect();
+        effects == ["parcel: packed", "parcel: cancelled"]
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn text_is_sent_once_when_the_provider_rejects_or_loses_responses() {
     let fixture = LogisticsNotificationsFixture::open().await;
     let texts = PartnerFaultPlan { reject: 1, lose_responses: 2, ..PartnerFaultPlan::default() };

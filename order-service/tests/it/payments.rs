@@ -562,6 +562,20 @@ async fn the_timeline_of_an_order_leads_from_the_request_to_the_effects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn timeline_keeps_the_coupon_of_a_refunded_order() {
+    let shop = TestShop::open().await;
+    let charge = shop.order_to_pay("ann").await;
+    let id = &charge.order_id;
+    shop.webhook(&charge).await;
+    let path = format!("orders/{id}/timeline");
+    let has_coupon = async || shop.get("op", &path).await.text().await.unwrap().contains("coupon: 0.50 CNY");
+    eventually("the coupon", &has_coupon).await;
+    shop.act("ann", &format!("orders/{id}/refund")).await;
+    shop.until_state("ann", id, OrderState::Refunded).await;
+    eventually("the coupon after the refund", &has_coupon).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unpaid_order_is_closed_by_its_timer() {
     let shop = TestShop::closing_after(DatabaseEngine::Sqlite, std::time::Duration::from_secs(1)).await;
     shop.until_state("ann", &shop.place("ann", "k").await.row.id, OrderState::Closed).await;
