@@ -182,8 +182,11 @@ impl StockReleaseRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SaleStats {
     pub initial: i64,
-    /// Units of paid orders. A refunded unit returns to the product, and not to the sale.
+    /// Units of paid orders, including the returned ones.
     pub sold: i64,
+    /// The part of `sold` that a refund has given back to the product. It does not return to the sale.
+    #[serde(default)]
+    pub returned: i64,
     /// Units of unpaid orders.
     pub reserved: i64,
     pub left: i64,

@@ -86,6 +86,18 @@ struct SaleOrderCountRow {
     state: Option<OrderState>,
     units: Option<i64>,
     orders: i64,
+    shipped_orders: i64,
+    /// The shipped orders whose goods are back.
+    returned_orders: i64,
+}
+
+impl SaleOrderCountRow {
+    /// Counts the units that `refunds` has given back to the product: with the goods, or with the money if nothing was shipped.
+    fn returned_units(&self) -> i64 {
+        let never_shipped =
+            if self.state == Some(OrderState::Refunded) { self.orders - self.shipped_orders } else { 0 };
+        self.units.unwrap_or_default() * (self.returned_orders + never_shipped)
+    }
 }
 
 impl From<order::Model> for SaleOrder {
@@ -147,6 +159,8 @@ impl SaleStore {
             .columns([Column::InitialUnits, Column::LeftUnits, Column::Epoch])
             .columns([order::Column::State, order::Column::Units])
             .column_as(order::Column::Id.count(), "orders")
+            .column_as(order::Column::ShippedMs.count(), "shipped_orders")
+            .column_as(order::Column::ReturnedMs.count(), "returned_orders")
             .group_by(Column::Id)
             .group_by(order::Column::State)
             .group_by(order::Column::Units)
@@ -162,6 +176,7 @@ impl SaleStore {
         Ok(SaleStats {
             initial: sale.initial_units,
             sold: units(OrderState::was_paid),
+            returned: groups.iter().map(SaleOrderCountRow::returned_units).sum(),
             reserved: units(|state| state == OrderState::Created),
             left: sale.left_units,
             orders: groups.iter().map(|group| group.orders).sum(),

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mq_test_support::eventually;
+use order_service::orders::stock::ProductStock;
 use order_service::orders::tables::OrderState;
 use serde_json::json;
 use shop_platform::events::ReservationOutcome::{self, Rejected, Released, Sold};
@@ -110,4 +111,31 @@ async fn a_paid_order_of_a_sale_stays_paid_when_its_close_comes() {
     assert_eq!(sale.shop.state("ann", "p1").await, OrderState::Paid);
     let stats = sale.stats().await;
     assert_eq!((stats.sold, stats.reserved, stats.left), (1, 0, 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sale_and_product_count_the_same_units_as_sold_after_refunds() {
+    let sale = SaleFixture::open(2, DAY).await;
+    let shop = &sale.shop;
+    let sold = async || {
+        let stats = sale.stats().await;
+        let products: Vec<ProductStock> = shop.get("op", "admin/stock").await.json().await.unwrap();
+        (stats.sold - stats.returned, products.iter().map(|product| product.sold).sum::<i64>())
+    };
+    // Each order has the name of its buyer.
+    for (id, orders) in [("unshipped", 1), ("shipped", 2)] {
+        sale.send(id, id, sale.epoch).await;
+        eventually("the order is there", async || sale.stats().await.orders == orders).await;
+        let charged = TestPayment { order_id: id.into(), gateway_id: shop.start_payment(id, id).await };
+        shop.webhook(&charged).await;
+        if id == "shipped" {
+            shop.ship(id, id).await;
+        }
+        shop.refund_at_the_gateway(&charged.gateway_id).await;
+        shop.webhook(&charged).await;
+        shop.until_state(id, id, OrderState::Refunded).await;
+    }
+    assert_eq!(sold().await, (1, 1), "the shipped unit is not back yet");
+    shop.act("op", "orders/shipped/return").await;
+    assert_eq!(sold().await, (0, 0));
 }

@@ -43,8 +43,8 @@ function SaleStock() {
         <>
           <p className="muted">
             {t(
-              "Sold and reserved units are counted from the orders. Stock − sold − reserved − left must be 0 at any moment. Redis differs from the database only while messages are on their way.",
-              "已售和预留数量由订单统计得出。总库存 − 已售 − 预留 − 剩余，在任何时刻都必须为 0。只有消息还在途中时，Redis 才会与数据库不同。",
+              "Sold, returned and reserved units are counted from the orders. Stock − sold − returned − reserved − left must be 0 at any moment. Returned units go back to the product, and so does what is left when a campaign is over. Redis differs from the database only while messages are on their way.",
+              "已售、退回和预留数量由订单统计得出。总库存 − 已售 − 退回 − 预留 − 剩余，在任何时刻都必须为 0。退回的数量和活动结束后的剩余数量都归还给常规商品。只有消息还在途中时，Redis 才会与数据库不同。",
             )}
           </p>
           <Rows
@@ -53,7 +53,8 @@ function SaleStock() {
             columns={[
               [t("Campaign", "活动"), ({ id }) => <code>{id}</code>],
               [t("Stock", "总库存"), ({ database }) => database.initial, "right"],
-              [t("Sold", "已售"), ({ database }) => database.sold, "right"],
+              [t("Sold", "已售"), ({ database: { sold, returned = 0 } }) => sold - returned, "right"],
+              [t("Returned", "退回"), ({ database: { returned = 0 } }) => returned, "right"],
               [t("Reserved", "预留"), ({ database }) => database.reserved, "right"],
               [t("Left", "剩余"), ({ database }) => database.left, "right"],
               [t("Left in Redis", "Redis 剩余"), ({ gate }) => gate?.left ?? "–", "right"],
