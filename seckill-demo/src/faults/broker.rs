@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 
 use super::Observation;
 use super::context::FaultContext;
+use super::journal::FaultNote;
 use crate::stack::api_client::by_card;
 use crate::stack::group::REPLICAS;
 use crate::stack::shop::{ShopDriver, text, until};
@@ -29,6 +30,7 @@ type RejectionCounts = Arc<Mutex<BTreeMap<String, u32>>>;
 pub(super) async fn restarted(ctx: &FaultContext) -> Result<Observation> {
     let parts: &[&'static str] = if ctx.group.is_some() { &REPLICAS } else { &["broker"] };
     let buyers = BackgroundBuyers::start(&ctx.shop).await?;
+    ctx.journal.add(&buyers.first_order, FaultNote::now("The broker was killed.", "消息代理被杀掉。"));
     ctx.control.while_stopped(parts, ready(Ok(()))).await?;
     buyers.finish(ctx).await
 }
@@ -38,6 +40,7 @@ pub(super) async fn master_killed(ctx: &FaultContext) -> Result<Observation> {
     let group = ctx.group.as_ref().context("the shop has no replica group")?;
     let buyers = BackgroundBuyers::start(&ctx.shop).await?;
     let killed = group.master().await?.name;
+    ctx.journal.add(&buyers.first_order, FaultNote::now("The master was killed.", "主节点被杀掉。"));
     let failing_over = async {
         let started = Instant::now();
         let successor = group.successor_of(killed).await?.name;

@@ -10,6 +10,7 @@ use shop_platform::events::ORDER_EVENTS;
 
 use super::Observation;
 use super::context::FaultContext;
+use super::journal::FaultNote;
 use crate::stack::shop::{number, until};
 
 pub(super) async fn paused(ctx: &FaultContext) -> Result<Observation> {
@@ -28,7 +29,10 @@ pub(super) async fn paused(ctx: &FaultContext) -> Result<Observation> {
         ensure!(waiting > 0 && effects.packet_minor == 0, "{waiting} messages wait for the paused service: {effects}");
         Ok((order, took))
     };
+    let pause = FaultNote::now("The red-packet service was paused.", "红包服务被暂停。");
     let (order, took) = ctx.control.while_paused("red-packets", buying).await?;
+    ctx.journal.add(&order, pause);
+    ctx.journal.add(&order, FaultNote::now("The red-packet service was resumed.", "红包服务恢复运行。"));
     ctx.check_each_effect_once(std::slice::from_ref(&order)).await?;
     let ms = took.as_millis();
     Ok(Observation {
@@ -53,6 +57,13 @@ pub(super) async fn delivered_twice(ctx: &FaultContext) -> Result<Observation> {
         ensure!(plan.iter().any(|queue| queue.redelivered() > 0), "the reset would redeliver nothing to {group}");
         admin.reset(group, ORDER_EVENTS, since).await?;
     }
+    ctx.journal.add(
+        &order,
+        FaultNote::now(
+            "The broker delivered this message to each service a second time.",
+            "消息代理把这条消息向每个服务又投递了一次。",
+        ),
+    );
     ctx.check_each_effect_once(std::slice::from_ref(&order)).await?;
     let effects = ctx.effects(&order).await?;
     Ok(Observation {

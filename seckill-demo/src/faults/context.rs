@@ -11,6 +11,7 @@ use shop_platform::events::{ORDER_EVENTS, tag};
 use shop_simulators::gateway::GatewayFaultPlan;
 
 use super::effects::{PaymentEffectRows, PaymentEffects};
+use super::journal::FaultJournal;
 use crate::stack::control::SupervisorHandle;
 use crate::stack::group::ReplicaGroup;
 use crate::stack::shop::{ShopDriver, retry, until};
@@ -29,6 +30,7 @@ pub(super) struct FaultContext {
     pub(super) own_redis: Option<String>,
     pub(super) uses_outbox: bool,
     pub(super) databases: ShopDatabases,
+    pub(super) journal: FaultJournal,
 }
 
 impl FaultContext {
@@ -42,6 +44,7 @@ impl FaultContext {
             own_redis: stack.own_redis().map(str::to_owned),
             uses_outbox: stack.programs.uses_outbox,
             databases: ShopDatabases::open(&stack.programs).await?,
+            journal: FaultJournal::default(),
         })
     }
 

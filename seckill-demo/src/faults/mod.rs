@@ -7,6 +7,7 @@ mod consumers;
 mod context;
 mod effects;
 mod incidents;
+mod journal;
 mod orders;
 mod sales;
 
@@ -23,6 +24,7 @@ use txn_sdk::failpoints;
 
 use self::context::FaultContext;
 pub use self::incidents::IncidentKind;
+pub use self::journal::FaultNote;
 use crate::stack::up::ShopProcessStack;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize, JsonSchema)]
@@ -186,6 +188,13 @@ impl FaultInjector {
     #[must_use]
     pub fn statuses(&self) -> Vec<FaultSwitchStatus> {
         self.statuses.borrow().clone()
+    }
+
+    /// Returns the faults that have hit this order, except for the deaths of processes, which the supervisor lists.
+    pub async fn notes(&self, order_id: &str) -> Result<Vec<FaultNote>> {
+        let mut notes = journal::webhook_notes(&self.ctx.databases.gateway, order_id).await?;
+        notes.extend(self.ctx.journal.for_order(order_id));
+        Ok(notes)
     }
 
     /// Records the outcome of a run. `None` records its start.

@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::Observation;
 use super::context::FaultContext;
+use super::journal::FaultNote;
 use crate::stack::sale::SaleDriver;
 use crate::stack::shop::until;
 use crate::stack::storage::flush_redis;
@@ -39,6 +40,10 @@ pub(super) async fn database_slow(ctx: &FaultContext, sale: SaleDriver) -> Resul
     let db = database::connect(&database::sqlite_url(&ctx.orders)).await?;
     // The lock precedes the first purchase, or the purchases could all become orders before the fault begins.
     let lock = database::begin(&db).await.context("the database cannot be locked")?;
+    let note = FaultNote::now(
+        "The database was locked, so the purchase waited in the queue.",
+        "数据库被锁住，抢购请求在队列中等待。",
+    );
     let buying = async {
         let started = Instant::now();
         let purchases = buy_concurrently(&sale, 0..UNITS).await?;
@@ -58,12 +63,14 @@ pub(super) async fn database_slow(ctx: &FaultContext, sale: SaleDriver) -> Resul
         || async { ctx.admin.client().lag(PURCHASES_GROUP, SALE_PURCHASE).await.ok().filter(|lag| *lag == 0) };
     until("the queue of purchases to drain", drained).await?;
     let ms = took.as_millis();
+    let order_id = last_order(purchases)?;
+    ctx.journal.add(&order_id, note);
     Ok(Observation {
         english: format!(
             "all {UNITS} buyers had a response after {ms} ms, when {waiting} purchases were in the queue; now each has an order"
         ),
         chinese: format!("{UNITS} 位买家在 {ms} 毫秒内得到答复，当时队列中有 {waiting} 次抢购；现在每人都有订单"),
-        order_id: last_order(purchases)?,
+        order_id,
     })
 }
 
@@ -74,6 +81,8 @@ pub(super) async fn redis_flushed(ctx: &FaultContext, sale: SaleDriver) -> Resul
     let lost = gate.status(&sale.id).await?.context("the sale has no gate")?;
     let flushed = Instant::now();
     flush_redis(redis).await?;
+    let order_id = last_order(early_purchases)?;
+    ctx.journal.add(&order_id, FaultNote::now("Redis lost all its data.", "Redis 丢失了全部数据。"));
     let is_reopened = |sale: &Value| sale["state"] == "open" && sale["gate"]["epoch"] != lost.epoch;
     until("the sale to reopen", || async { sale.overview().await.ok().filter(is_reopened) }).await?;
     let open_ms = flushed.elapsed().as_millis();
@@ -84,7 +93,7 @@ pub(super) async fn redis_flushed(ctx: &FaultContext, sale: SaleDriver) -> Resul
     Ok(Observation {
         english: format!("open again after {open_ms} ms; all {UNITS} units were sold, and no more"),
         chinese: format!("{open_ms} 毫秒后重新开放；{UNITS} 件全部售出，没有超卖"),
-        order_id: last_order(early_purchases)?,
+        order_id,
     })
 }
 

@@ -26,7 +26,7 @@ use super::comparison::{LoadComparison, LoadRequest};
 use super::consumers::{Backlog, DeadLetter};
 use super::job::{JobRunningError, JobStatus};
 use super::{DemoPageSettings, DemoSite, pages};
-use crate::faults::{Fault, FaultError, FaultOutcome, FaultSwitchStatus, IncidentKind};
+use crate::faults::{Fault, FaultError, FaultNote, FaultOutcome, FaultSwitchStatus, IncidentKind};
 use crate::replay::{self, CrashReplayOptions, ReplayProgress};
 use crate::stack::control::ProcessStatus;
 
@@ -56,6 +56,7 @@ pub fn routes() -> ApiRouter<DemoSite> {
         .api_route("/demo/parts", get(parts))
         .api_route("/demo/parts/events", get(part_events))
         .api_route("/demo/parts/{name}/restart", post(restart))
+        .api_route("/demo/orders/{id}/faults", get(order_faults))
         .api_route("/demo/crash-point", post(arm_crash))
         .api_route("/demo/incidents", post(cause))
         .api_route("/demo/remedies", post(apply))
@@ -83,6 +84,10 @@ async fn switch_on(State(site): State<DemoSite>, _: AdminUser, Path(name): Path<
         Problem::new(StatusCode::NOT_FOUND, "unknown_fault", detail)
     })?;
     Ok(Json(site.faults.inject(fault).await?))
+}
+
+async fn order_faults(State(site): State<DemoSite>, Path(id): Path<String>) -> Reply<Vec<FaultNote>> {
+    Ok(Json(site.faults.notes(&id).await.map_err(failed)?))
 }
 
 async fn setup(State(site): State<DemoSite>) -> Json<DemoPageSettings> {

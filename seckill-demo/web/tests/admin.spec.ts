@@ -1,6 +1,6 @@
 import { cells, follow, panel, press, row, stat } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { expectState, inspect, orderTea, pay, test } from "./shop";
+import { expectState, inspect, operate, orderTea, pay, test } from "./shop";
 
 test("an operator plans, warms up, starts, enlarges and stops a campaign, and its stock adds up", async ({ page }) => {
   await page.goto("/#/admin");
@@ -58,9 +58,7 @@ test("a reconciliation finds a lost webhook, and lists and report show the payme
 
 test("an operator sees a refund that has failed, and tries again", async ({ page }) => {
   const order = await orderTea(page);
-  const headers = { "x-admin-token": (await (await page.request.get("/demo")).json()).admin_token };
-  const gateway = async (method: string, path: string, data: object) =>
-    (await page.request.fetch(`/gateway/${path}`, { method, headers, data })).json();
+  const gateway = (method: string, path: string, data: object) => operate(page, method, `/gateway/${path}`, data);
   const orderPage = page.url();
   await pay(page, "Your card works");
   await expectState(page, "Shipped");

@@ -65,6 +65,12 @@ function englishTexts() {
 export const expectState = (page: Page, state: string) =>
   expect(panel(page, "Summary").getByRole("status")).toHaveText(state);
 
+/** Sends a request as the operator, and returns the response's JSON. */
+export async function operate(page: Page, method: string, path: string, data?: object) {
+  const headers = { "x-admin-token": (await (await page.request.get("/demo")).json()).admin_token };
+  return (await page.request.fetch(path, { method, headers, data, timeout: 0, failOnStatusCode: true })).json();
+}
+
 /** Ends on the page of the new order. Returns the end of its id, as lists show it. */
 export async function orderTea(page: Page) {
   await page.goto("/#/shop/checkout/tea");

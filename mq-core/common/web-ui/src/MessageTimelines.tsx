@@ -23,6 +23,7 @@ const STAGES = {
   inbox: ["good", ["Effect", "已生效"]],
   deadLetter: ["bad", ["Dead letter", "死信"]],
   search: ["warn", ["Search", "查找"]],
+  fault: ["bad", ["Fault", "故障"]],
   crash: ["bad", ["Crash", "崩溃"]],
   restart: ["bad", ["Restart", "重启"]],
 } satisfies Record<string, [Tone, Text]>;
@@ -141,7 +142,7 @@ function Step({ when, stage, what, client, lang }: StepProps) {
   const t = useText();
   const [tone, name]: [Tone, Text] = STAGES[stage];
   // Only a page adds these steps, and it translates them.
-  const isOutage = stage === "crash" || stage === "restart";
+  const isOutage = stage === "fault" || stage === "crash" || stage === "restart";
   return (
     <li className={isOutage ? "outage" : undefined}>
       <span className="muted">{when}</span>

@@ -7,7 +7,8 @@ import { operator, visitor } from "../../api/clients";
 import { usePolled } from "../../api/live";
 import type { Orders } from "../../api/types";
 import { shortId } from "../../ui/format";
-import { outageSteps, paymentMessage } from "./outages";
+import { forgottenCheckbacks, withdrawnCoupon } from "./inferred";
+import { faultSteps, outageSteps, paymentMessage } from "./outages";
 import { RemedyButton } from "./RemedyButton";
 import { missingSteps } from "./subscriptions";
 import { chineseReason, inWords, TITLES } from "./words";
@@ -20,6 +21,10 @@ export function Timeline({ order }: { order: string }) {
     operator.GET("/orders/{id}/timeline", { params: { path: { id: order } } }),
   );
   const parts = usePolled(["parts"], () => visitor.GET("/demo/parts")).data ?? [];
+  const notes =
+    usePolled(["order faults", order], () =>
+      visitor.GET("/demo/orders/{id}/faults", { params: { path: { id: order } } }),
+    ).data ?? [];
   const [showsDetails, setShowsDetails] = useState(false);
   const missingCount = live.data && missingSteps(live.data).length;
   // The service has expanded a short order number.
@@ -49,18 +54,27 @@ export function Timeline({ order }: { order: string }) {
           if (showsDetails) return step;
           return { ...step, why: <Reason step={step} />, fix: step.fix && t(step.fix, "处理方法见技术细节。") };
         });
+        const faults = faultSteps(explanation, notes);
+        const added = [
+          ...faults,
+          ...outageSteps(explanation, parts),
+          ...forgottenCheckbacks(explanation),
+          ...withdrawnCoupon(explanation),
+        ];
         const timeline = [
           ...explanation.timeline.flatMap((step): Row[] => {
             if (showsDetails) return [{ ...step, what: step.what.replaceAll(order, shortId(order)) }];
             return inWords(step, explanation.timeline).map(({ stage, text }) => ({ ...step, stage, what: t(...text) }));
           }),
-          ...outageSteps(explanation, parts).map(({ text, ...step }) => ({ ...step, what: t(...text) })),
+          ...added.map(({ text, ...step }) => ({ ...step, what: t(...text) })),
         ].sort((one, other) => one.at - other.at);
         return (
           <MessageTimelines
+            // A fault may become known later than its message, which opens then.
+            key={faults.at(0)?.message}
             of={{ ...explanation, timeline, missing, ...(!showsDetails && { topics, waiting }) }}
             lang={showsDetails ? "en" : t("en", "zh")}
-            isOpen={(message) => message === paymentMessage(explanation)}
+            isOpen={(message) => message === paymentMessage(explanation) || message === faults.at(0)?.message}
             renderRemedy={(remedy) => <RemedyButton key={remedy.action} remedy={remedy} />}
           />
         );

@@ -1,4 +1,4 @@
-// Adds the deaths and restarts of the shop's processes to the timeline of a payment. Only the supervisor knows them.
+// Adds faults, and the deaths and restarts of the shop's processes, to a timeline. Only the supervisor knows them.
 import type { Text } from "@checkback/ui";
 import type { Demo, Orders } from "../../api/types";
 
@@ -31,4 +31,16 @@ export function outageSteps(explanation: Orders["Explanation"], parts: Demo["Pro
         ...(restarted_ms ? [step(restarted_ms, "restart", [`${service} was restarted`, `${service} 已重启`])] : []),
       ]);
   });
+}
+
+/** Returns a step for each fault. It belongs to the payment, or to the first message of an unpaid order. */
+export function faultSteps({ timeline, tags }: Orders["Explanation"], notes: Demo["FaultNote"][]) {
+  const message = (timeline.findLast((step) => tags?.[step.message] === "PAID") ?? timeline.at(0))?.message;
+  if (!message) return [];
+  return notes.map(({ at_ms, text, text_zh }) => ({
+    message,
+    at: at_ms,
+    stage: "fault" as const,
+    text: [text, text_zh] as Text,
+  }));
 }
