@@ -16,6 +16,7 @@ use mq_admin::explain::Remedy;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use shop_platform::access::AccessControl;
+use shop_platform::gateway;
 use shop_platform::http::{
     AcceptedResponse, AdminUser, ApiInfo, EventStream, JsonBody, Path, Problem, Reply, ShutdownSignal, alive,
 };
@@ -53,6 +54,7 @@ pub fn routes() -> ApiRouter<DemoSite> {
         .api_route("/faults", get(switches))
         .api_route("/faults/{name}", post(switch_on))
         .api_route("/demo", get(setup))
+        .api_route("/demo/currencies/{code}", get(charge_rules))
         .api_route("/demo/parts", get(parts))
         .api_route("/demo/parts/events", get(part_events))
         .api_route("/demo/parts/{name}/restart", post(restart))
@@ -92,6 +94,22 @@ async fn order_faults(State(site): State<DemoSite>, Path(id): Path<String>) -> R
 
 async fn setup(State(site): State<DemoSite>) -> Json<DemoPageSettings> {
     Json(site.setup)
+}
+
+/// What a coupon leaves to pay in a currency, unless it covers everything.
+#[derive(Serialize, JsonSchema)]
+struct ChargeRules {
+    /// At least this much.
+    minimum_minor: i64,
+    /// A multiple of this.
+    step_minor: i64,
+}
+
+async fn charge_rules(Path(code): Path<String>) -> Json<ChargeRules> {
+    Json(ChargeRules {
+        minimum_minor: gateway::convertible_charge_minor(&code),
+        step_minor: gateway::charge_step_minor(&code),
+    })
 }
 
 async fn parts(State(site): State<DemoSite>) -> Json<Vec<ProcessStatus>> {

@@ -65,8 +65,6 @@ struct DemoPageSettings {
     /// The address of the management console.
     console_url: String,
     suggested_load: LoadRequest,
-    /// The gateway's smallest charge in the currency of the demo's products. A coupon leaves at least this much to pay.
-    minimum_charge_minor: i64,
 }
 
 impl DemoSite {
@@ -81,9 +79,6 @@ impl DemoSite {
             buying_commands: commands.flash_sale(),
             console_url: format!("http://{console}/"),
             suggested_load: LoadRequest::for_this_machine(),
-            minimum_charge_minor: shop_platform::gateway::convertible_charge_minor(
-                shop_platform::money::DEFAULT_CURRENCY,
-            ),
         };
         let admin = Admin::new(ClientOptions::new(stack.at.name_server.to_string()))?;
         Ok(Self {

@@ -5,7 +5,7 @@ import { Link } from "wouter";
 import { operator } from "../../api/clients";
 import { useProducts, useSales } from "../../api/live";
 import type { Sale } from "../../api/types";
-import { useFormat } from "../../ui/format";
+import { decimalsOf, useFormat } from "../../ui/format";
 import { State } from "../../ui/State";
 
 const TOP_UP = 10;
@@ -77,15 +77,25 @@ function Controls({ sale: { id, state } }: { sale: Sale["SaleOverview"] }) {
   );
 }
 
-const SUGGESTED = { id: "", product: "phone", price: 499, units: 50, seconds: 10 };
+const SUGGESTED = { id: "", product: "phone", price: "499", units: "50", seconds: "10" };
 
 function NewCampaign() {
   const t = useText();
   const { product } = useFormat();
-  const products = useProducts().data?.map(({ id, name }) => ({ value: id, label: product(id, name) }));
-  const creating = useAction(({ price, seconds, ...terms }: typeof SUGGESTED) =>
+  const products = useProducts().data ?? [];
+  const choices = products.map(({ id, name }) => ({ value: id, label: product(id, name) }));
+  const [chosen, setChosen] = useState(SUGGESTED.product);
+  const currency = products.find(({ id }) => id === chosen)?.currency ?? "";
+  const decimals = decimalsOf(currency);
+  const creating = useAction(({ price, units, seconds, ...terms }: typeof SUGGESTED) =>
     operator.POST("/sales", {
-      body: { ...terms, unit_price_minor: Math.round(price * 100), starts_ms: Date.now() + seconds * 1_000 },
+      body: {
+        ...terms,
+        currency,
+        unit_price_minor: Math.round(Number(price) * 10 ** decimals),
+        units: Number(units),
+        starts_ms: Date.now() + Number(seconds) * 1_000,
+      },
     }),
   );
   return (
@@ -96,13 +106,18 @@ function NewCampaign() {
             <Input placeholder="spring-sale" />
           </Form.Item>
           <Form.Item name="product" label={t("Product", "商品")}>
-            <Select virtual={false} options={products} />
+            <Select virtual={false} options={choices} onChange={setChosen} />
           </Form.Item>
-          <NumberField name="price" label={t("Price in ¥", "价格（元）")} min={0.01} precision={2} />
+          <NumberField
+            name="price"
+            label={`${t("Price", "价格")} ${currency}`}
+            min={1 / 10 ** decimals}
+            decimals={decimals}
+          />
           <NumberField name="units" label={t("Units", "库存")} />
           <NumberField name="seconds" label={t("Starts in seconds", "几秒后开始")} min={0} />
         </div>
-        <Button type="primary" htmlType="submit" loading={creating.isRunning}>
+        <Button type="primary" htmlType="submit" disabled={!currency} loading={creating.isRunning}>
           {t("Create", "创建")}
         </Button>
       </Form>

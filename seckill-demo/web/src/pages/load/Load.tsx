@@ -47,7 +47,9 @@ const MORE_CHARTS: { title: Text; measures: Measure[]; isLogarithmic?: boolean }
 export default function Load() {
   const t = useText();
   const job = useEvents<Demo["Job_of_LoadComparison"]>((stream) => visitor.GET("/demo/load/events", stream));
-  const starting = useAction((request: Demo["LoadRequest"]) => operator.POST("/demo/load", { body: request }));
+  const starting = useAction(({ users, rate, units }: Record<keyof Demo["LoadRequest"], string>) =>
+    operator.POST("/demo/load", { body: { users: Number(users), rate: Number(rate), units: Number(units) } }),
+  );
   const suggested = useSetup().data?.suggested_load;
   const running = job.data?.state === "running" && job.data.progress;
   return (

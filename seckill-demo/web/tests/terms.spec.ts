@@ -1,0 +1,78 @@
+// What a page says before an action is what the action then does.
+import { cells, panel, press, row, stat } from "@checkback/ui/testing";
+import { expect, type Page } from "@playwright/test";
+import { expectState, inspect, operate, pay, test } from "./shop";
+
+const addProduct = (page: Page, id: string, price_minor: number, currency: string) =>
+  operate(page, "PUT", `/products/${id}`, { name: id, price_minor, currency, total_units: 1_000 });
+
+/** Pays for a product, and ends on its checkout with the coupon that this has earned. */
+async function checkOutWithCoupon(page: Page, product: string, quantity: string, coupon: string) {
+  await page.goto(`/#/shop/checkout/${product}`);
+  await page.getByLabel("Quantity").fill(quantity);
+  await press(page, "Place the order");
+  await pay(page, "Your card works");
+  await expectState(page, "Shipped");
+  await page.goto(`/#/shop/checkout/${product}`);
+  await page.getByLabel("Coupon").click();
+  await page.getByRole("option", { name: coupon }).click();
+}
+
+test("a buyer who types the quantity 100 orders 100 books", async ({ page }) => {
+  await page.goto("/#/shop/checkout/book");
+  await page.getByLabel("Quantity").clear();
+  await page.getByLabel("Quantity").pressSequentially("100");
+  await expect(stat(page, "Total")).toHaveText("¥4,500.00");
+  await press(page, "Place the order");
+  await expect(stat(page, "A thick book × 100")).toHaveText("¥4,500.00");
+  await press(page, "Cancel the order");
+  await expectState(page, "Closed");
+});
+
+test("a quantity that cannot be ordered is rejected, and not replaced by another", async ({ page }) => {
+  await page.goto("/#/shop/checkout/book");
+  for (const typed of ["0", "1.5", "1,5", "", "101"]) {
+    await page.getByLabel("Quantity").fill(typed);
+    await press(page, "Place the order");
+    await expect(page.getByText("Enter a whole number from 1 to 100.")).toBeVisible();
+    await expect(page.getByLabel("Quantity")).toHaveValue(typed);
+    await expect(stat(page, "Total")).toHaveText("–");
+  }
+  await inspect(page, "wrong-quantity");
+});
+
+test("a campaign's price is read in the currency of its product", async ({ page }) => {
+  await addProduct(page, "fan", 2_000, "JPY");
+  await page.goto("/#/admin");
+  await page.getByLabel("Name").fill("fans");
+  await page.getByLabel("Product", { exact: true }).click();
+  await page.getByRole("option", { name: "fan" }).click();
+  await page.getByLabel("Price JPY").fill("999.5");
+  await press(page, "Create");
+  await expect(page.getByText("Enter a whole number of at least 1.")).toBeVisible();
+  await page.getByLabel("Price JPY").fill("999");
+  await press(page, "Create");
+  await expect(cells(row(page, "fans"), "Price")).toHaveText("¥999");
+});
+
+test("an amount has the decimals of ISO 4217, and not the browser's", async ({ page }) => {
+  await addProduct(page, "rug", 1_500_000, "IQD");
+  await page.goto("/#/shop/checkout/rug");
+  await expect(stat(page, "Total")).toContainText("1,500.000");
+});
+
+test("the checkout shows the payable amount that a coupon leaves in dinars", async ({ page }) => {
+  await addProduct(page, "dates", 18_650, "KWD");
+  await checkOutWithCoupon(page, "dates", "1", "0.932");
+  await expect(stat(page, "Total")).toContainText("17.720");
+  await press(page, "Place the order");
+  await expect(stat(panel(page, "Summary"), "Total")).toContainText("17.720");
+  await pay(page, "Your card works");
+  await expectState(page, "Shipped");
+});
+
+test("the checkout says how much of a coupon is lost", async ({ page }) => {
+  await checkOutWithCoupon(page, "book", "99", "¥222.75");
+  await expect(page.getByRole("alert")).toHaveText("This order uses ¥45.00 of the coupon. The other ¥177.75 are lost.");
+  await inspect(page, "lost-coupon");
+});
