@@ -1,6 +1,6 @@
 import { cells, follow, panel, press, row, stat } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { expectState, inspect, operate, orderTea, pay, test } from "./shop";
+import { confirm, expectState, inspect, operate, orderTea, pay, test } from "./shop";
 
 test("an operator plans, warms up, starts, enlarges and stops a campaign, and its stock adds up", async ({ page }) => {
   await page.goto("/#/admin");
@@ -41,6 +41,7 @@ test("a reconciliation finds a lost webhook, and lists and report show the payme
   await expect(row(page, order)).toContainText("Paid");
   await inspect(page, "payments");
   await press(row(page, order), "Refund");
+  await confirm(page);
   await follow(page, "Refunds");
   await expect(row(page, order)).toContainText("Refunded");
   await inspect(page, "refunds");
@@ -65,12 +66,17 @@ test("an operator sees a refund that has failed, and tries again", async ({ page
   await gateway("PUT", "faults", { hold_refunds: 1 });
   await page.goto("/#/admin/payments");
   await press(row(page, order), "Refund");
+  await confirm(page);
   await expect.poll(() => gateway("POST", "pending-refunds", { succeed: false })).toBe(1);
   await page.goto(orderPage);
   await expect(panel(page, "Summary")).toContainText("The refund has failed");
   await page.goto("/#/admin/refunds");
   await expect(row(page, order)).toContainText("Refund failed");
   await inspect(page, "failed-refund");
+  await press(row(page, order), "Mark as repaid");
+  await expect(page.getByRole("dialog")).toContainText("has got ¥88.00 back in another way");
+  await inspect(page, "repayment-terms");
+  await press(page, "Go back");
   await press(row(page, order), "Try again");
   await expect(row(page, order)).toContainText("Refunded");
 });
@@ -80,4 +86,27 @@ test("an unpaid order holds a unit of its product", async ({ page }) => {
   await page.goto("/#/admin/stock");
   await expect(cells(row(panel(page, "Products"), "tea"), "Reserved")).toHaveText(/^[1-9]/);
   await expect(cells(row(panel(page, "Products"), "book"), "In flash sales")).toHaveText(/^[1-9]/);
+});
+
+test("the tables of sales and of products agree after the refund of a flash sale's order", async ({ page }) => {
+  await operate(page, "PUT", "/products/lamp", { name: "Lamp", price_minor: 3_000, total_units: 10 });
+  await operate(page, "POST", "/sales", {
+    id: "lamps",
+    product: "lamp",
+    unit_price_minor: 900,
+    units: 3,
+    starts_ms: Date.now(),
+  });
+  await page.goto("/#/shop/sales/lamps");
+  await press(page, "Buy now");
+  await follow(page, "Go to payment");
+  await pay(page, "Your card works");
+  await press(page, "Return it for a refund");
+  await confirm(page);
+  await press(page, "Confirm that the goods are back");
+  await expectState(page, "Refunded");
+  await page.goto("/#/admin/stock");
+  await expect(cells(row(page, "lamps"), "Returned")).toHaveText("1");
+  await expect(cells(row(page, "lamp"), "Sold")).toHaveText(["0", "0"]);
+  await inspect(page, "stock-after-refund");
 });

@@ -2,7 +2,7 @@ import { spawn } from "node:child_process";
 import { EventEmitter, once } from "node:events";
 import { cells, choose, follow, panel, press, stat } from "@checkback/ui/testing";
 import { expect } from "@playwright/test";
-import { expectState, inspect, orderTea, pay, test } from "./shop";
+import { confirm, expectState, inspect, orderTea, pay, test } from "./shop";
 
 test("a buyer in a flash sale gets one red packet although order-service dies during the payment", async ({ page }) => {
   await page.goto("/#/shop");
@@ -77,6 +77,7 @@ test("a payment that the gateway rejected can be made again, and earns a coupon 
   const spending = page.url();
   await page.goto(earning);
   await press(page, "Return it for a refund");
+  await confirm(page);
   await expect(page.getByRole("alert")).toContainText("Another order uses the coupon");
   await expect(page.getByRole("button", { name: "Confirm that the goods are back" })).toHaveCount(0);
   await page.goto(spending);
@@ -91,6 +92,7 @@ test("an order is paid although the gateway times out, and its buyer gets a refu
   const response = page.waitForResponse("**/pay");
   await pay(page, "The gateway times out");
   await press(page, "Return it for a refund");
+  await confirm(page);
   await press(page, "Confirm that the goods are back");
   await expectState(page, "Refunded");
   await expect(panel(page, "Red packet")).toContainText("Refunded");
@@ -145,5 +147,8 @@ test("a buyer sees the position in the queue while the database is locked, also 
   await poll.continue();
   await follow(page, "Go to payment");
   await press(page, "Cancel the order");
+  await expect(page.getByRole("dialog")).toContainText("you cannot buy in this one again");
+  await inspect(page, "cancellation-terms");
+  await confirm(page);
   await expectState(page, "Closed");
 });

@@ -55,7 +55,7 @@ export async function inspect(page: Page, name: string) {
 
 /** Runs in the browser. Returns each text with two English words in a row, except for code and the details of alerts. */
 function englishTexts() {
-  return [...document.querySelectorAll("#root *")]
+  return [...document.querySelectorAll("#root *, [role=dialog] *")]
     .filter((element) => !element.closest("code, [role=alert] [lang=en]"))
     .flatMap((element) => [...element.childNodes].filter((node) => node instanceof Text))
     .map((text) => text.data)
@@ -78,6 +78,8 @@ export async function orderTea(page: Page) {
   await expectState(page, "Unpaid");
   return page.url().slice(-8);
 }
+
+export const confirm = (page: Page) => press(page.getByRole("dialog"), "Confirm");
 
 export async function pay(page: Page, scenario: string) {
   await choose(page, scenario);

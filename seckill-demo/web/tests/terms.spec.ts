@@ -1,7 +1,7 @@
 // What a page says before an action is what the action then does.
 import { cells, panel, press, row, stat } from "@checkback/ui/testing";
 import { expect, type Page } from "@playwright/test";
-import { expectState, inspect, operate, pay, test } from "./shop";
+import { expectState, inspect, operate, orderTea, pay, test } from "./shop";
 
 const addProduct = (page: Page, id: string, price_minor: number, currency: string) =>
   operate(page, "PUT", `/products/${id}`, { name: id, price_minor, currency, total_units: 1_000 });
@@ -75,4 +75,29 @@ test("the checkout says how much of a coupon is lost", async ({ page }) => {
   await checkOutWithCoupon(page, "book", "99", "¥222.75");
   await expect(page.getByRole("alert")).toHaveText("This order uses ¥45.00 of the coupon. The other ¥177.75 are lost.");
   await inspect(page, "lost-coupon");
+});
+
+test("a buyer is told what a refund charges for a shared red packet", async ({ page }) => {
+  await orderTea(page);
+  await pay(page, "Your card works");
+  await expect(panel(page, "Red packet")).toContainText("If this order is refunded, your wallet pays");
+  await press(page, "Share with bob");
+  const share = /¥[\d.]+/.exec(await page.getByText(/bob got ¥/).innerText())?.[0];
+  await press(page, "Return it for a refund");
+  await expect(page.getByRole("dialog")).toContainText(`So far, that is ${share}.`);
+  await inspect(page, "refund-terms");
+});
+
+test("an operator is told what a refund does, and can go back", async ({ page }) => {
+  const order = await orderTea(page);
+  const orderPage = page.url();
+  await pay(page, "Your card works");
+  await expectState(page, "Shipped");
+  await page.goto("/#/admin/payments");
+  await press(row(page, order), "Refund");
+  await expect(page.getByRole("dialog")).toContainText(`${order} gets ¥88.00 back`);
+  await inspect(page, "operator-refund-terms");
+  await press(page, "Go back");
+  await page.goto(orderPage);
+  await expectState(page, "Shipped");
 });

@@ -1,6 +1,6 @@
 import { panel } from "@checkback/ui/testing";
 import { expect, type Page } from "@playwright/test";
-import { expectState, orderTea, pay, test } from "./shop";
+import { expectState, inspect, operate, orderTea, pay, test } from "./shop";
 
 /** Shows an order that was placed at 0, and whose payment has steps at these times. Returns the times of its rows. */
 async function showPayment(page: Page, times: number[]) {
@@ -33,4 +33,17 @@ test("the timeline comes into view when order-service dies during the payment", 
   await expectState(page, "Shipped");
   // The panel begins one margin below the top of the window.
   await expect.poll(async () => (await panel(page, "Timeline").boundingBox())?.y).toBeCloseTo(16, -1);
+});
+
+test("the timeline of a refunded order shows its coupon as issued, and later as withdrawn", async ({ page }) => {
+  await orderTea(page);
+  await pay(page, "Your card works");
+  const message = (title: string) => page.getByRole("group").filter({ hasText: title });
+  await expect(message("Order paid")).toContainText("coupon: 4.40 CNY");
+  await operate(page, "POST", `/orders/${page.url().split("/").at(-1)}/return`);
+  await expectState(page, "Refunded");
+  await page.getByText("Refund begun", { exact: true }).click();
+  await expect(message("Refund begun")).toContainText("The coupon that this order earned was withdrawn");
+  await expect(message("Order paid")).toContainText("coupon: 4.40 CNY");
+  await inspect(page, "withdrawn-coupon");
 });

@@ -2,6 +2,8 @@ import { Action, body, LivePanel, Panel, ProblemAlert, Rows, StatList, useAction
 import { Alert, Button } from "antd";
 import { operator } from "../../api/clients";
 import { usePostCommand } from "../../api/live";
+import type { Orders } from "../../api/types";
+import { ConfirmedAction } from "../../ui/ConfirmedAction";
 import { shortId, useFormat } from "../../ui/format";
 import { OrderLink } from "../../ui/OrderLink";
 import { State } from "../../ui/State";
@@ -71,24 +73,6 @@ function PaymentList({ path, title }: { path: "/admin/payments" | "/admin/refund
   const t = useText();
   const { money, time } = useFormat();
   const { page, buttons } = usePaged(path, (before) => operator.GET(path, { params: { query: { before } } }));
-  const refund = (id: string) => (
-    <Action size="small" act={() => operator.POST("/orders/{id}/return", { params: { path: { id } } })}>
-      {t("Refund", "退款")}
-    </Action>
-  );
-  const resolve = (id: string, payment_id: string) => (
-    <>
-      <Action size="small" act={() => operator.POST("/orders/{id}/retry-refund", { params: { path: { id } } })}>
-        {t("Try again", "重试")}
-      </Action>
-      <Action
-        size="small"
-        act={() => operator.POST("/orders/{id}/repayment", { params: { path: { id } }, body: { payment_id } })}
-      >
-        {t("Mark as repaid", "标记为已线下退款")}
-      </Action>
-    </>
-  );
   return (
     <LivePanel title={title} of={page} extra={buttons}>
       {({ rows }) => (
@@ -100,14 +84,14 @@ function PaymentList({ path, title }: { path: "/admin/payments" | "/admin/refund
             [t("Payment", "网关流水"), ({ gateway_id }) => <code title={gateway_id}>{shortId(gateway_id)}</code>],
             [
               t("State", "状态"),
-              ({ id, state, order_id, failure }) => (
+              (payment) => (
                 <div className="row">
-                  <State is={state} />
-                  {state === "paid" && refund(order_id)}
-                  {state === "refund_failed" && resolve(order_id, id)}
-                  {failure && (
+                  <State is={payment.state} />
+                  {payment.state === "paid" && <RefundButton payment={payment} />}
+                  {payment.state === "refund_failed" && <FailedRefundButtons payment={payment} />}
+                  {payment.failure && (
                     <code className="muted" lang="en">
-                      {failure}
+                      {payment.failure}
                     </code>
                   )}
                 </div>
@@ -120,5 +104,58 @@ function PaymentList({ path, title }: { path: "/admin/payments" | "/admin/refund
         />
       )}
     </LivePanel>
+  );
+}
+
+function RefundButton({ payment }: { payment: Orders["Payment"] }) {
+  const t = useText();
+  const amount = useFormat().money(payment.amount_minor - payment.refunded_minor, payment.currency);
+  const order = shortId(payment.order_id);
+  const params = { path: { id: payment.order_id } };
+  return (
+    <ConfirmedAction
+      size="small"
+      label={t("Refund", "退款")}
+      act={() => operator.POST("/orders/{id}/return", { params })}
+    >
+      <p>{t(`The buyer of order ${order} gets ${amount} back.`, `将向订单 ${order} 的买家退回 ${amount}。`)}</p>
+      <p>
+        {t(
+          "The goods are for sale again. If they were shipped, you confirm that they are back.",
+          "商品将重新上架。如已发货，此操作即确认退货已入库。",
+        )}
+      </p>
+      <p>
+        {t(
+          "The buyer loses the order’s points, coupon and red packet, and pays for the packet’s opened shares. If the coupon was spent already, the shop bears that discount.",
+          "买家将失去本订单的积分、优惠券和红包，红包已被领取的金额从买家钱包扣回。如果优惠券已被使用，该优惠由商城承担。",
+        )}
+      </p>
+    </ConfirmedAction>
+  );
+}
+
+function FailedRefundButtons({ payment }: { payment: Orders["Payment"] }) {
+  const t = useText();
+  const amount = useFormat().money(payment.amount_minor - payment.refunded_minor, payment.currency);
+  const params = { path: { id: payment.order_id } };
+  return (
+    <>
+      <Action size="small" act={() => operator.POST("/orders/{id}/retry-refund", { params })}>
+        {t("Try again", "重试")}
+      </Action>
+      <ConfirmedAction
+        size="small"
+        label={t("Mark as repaid", "标记为已线下退款")}
+        act={() => operator.POST("/orders/{id}/repayment", { params, body: { payment_id: payment.id } })}
+      >
+        <p>
+          {t(
+            `You confirm that the buyer has got ${amount} back in another way. The shop will not try this refund again.`,
+            `此操作确认买家已通过其他方式收到 ${amount}。商城不会再重试这笔退款。`,
+          )}
+        </p>
+      </ConfirmedAction>
+    </>
   );
 }

@@ -4,11 +4,13 @@ import { useState } from "react";
 import { buyer, operator } from "../../api/clients";
 import { usePolled } from "../../api/live";
 import type { Orders } from "../../api/types";
+import { ConfirmedAction } from "../../ui/ConfirmedAction";
 import { shortId, useFormat } from "../../ui/format";
 import { STATES, State } from "../../ui/State";
 import { Timeline } from "../explain/Timeline";
 import { Payment } from "./Payment";
 import { RedPacket } from "./RedPacket";
+import { RefundTerms } from "./RefundTerms";
 import { useUser } from "./user";
 
 function scrollToTimeline(element: HTMLElement | null) {
@@ -134,27 +136,42 @@ function Texts({ order: { id, user_id } }: { order: Orders["Order"] }) {
   );
 }
 
-function Choices({ order: { id, state, user_id, returning_ms } }: { order: Orders["Order"] }) {
+function Choices({ order }: { order: Orders["Order"] }) {
   const t = useText();
+  const { id, state, user_id, sale_id, returning_ms } = order;
   const request = { params: { path: { id } } };
   const owner = buyer(user_id);
   const isSent = state === "shipped" || state === "completed";
   if (isSent && returning_ms) return <p>{t("The refund follows when the goods are back.", "退货入库后即退款。")}</p>;
+  const cancel = () => owner.POST("/orders/{id}/cancel", request);
+  const cancelLabel = t("Cancel the order", "取消订单");
+  const onlyOnce = sale_id && (
+    <p>
+      {t(
+        "Each user buys once in a flash sale, so you cannot buy in this one again.",
+        "秒杀每人限购一次，你将无法再次参加本场活动。",
+      )}
+    </p>
+  );
   return (
     <div className="row">
-      {state === "created" && (
-        <Action act={() => owner.POST("/orders/{id}/cancel", request)}>{t("Cancel the order", "取消订单")}</Action>
-      )}
-      {state === "paid" && (
-        <Action act={() => owner.POST("/orders/{id}/refund", request)}>{t("Ask for a refund", "申请退款")}</Action>
+      {state === "created" && !sale_id && <Action act={cancel}>{cancelLabel}</Action>}
+      {state === "created" && sale_id && (
+        <ConfirmedAction label={cancelLabel} act={cancel}>
+          {onlyOnce}
+        </ConfirmedAction>
       )}
       {state === "shipped" && (
         <Action act={() => owner.POST("/orders/{id}/complete", request)}>{t("I have the parcel", "确认收货")}</Action>
       )}
-      {isSent && (
-        <Action act={() => owner.POST("/orders/{id}/return-request", request)}>
-          {t("Return it for a refund", "退货退款")}
-        </Action>
+      {(state === "paid" || isSent) && (
+        <ConfirmedAction
+          label={isSent ? t("Return it for a refund", "退货退款") : t("Ask for a refund", "申请退款")}
+          act={() => owner.POST(isSent ? "/orders/{id}/return-request" : "/orders/{id}/refund", request)}
+        >
+          <RefundTerms order={order} />
+          {onlyOnce}
+        </ConfirmedAction>
       )}
     </div>
   );

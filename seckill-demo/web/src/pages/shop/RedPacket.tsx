@@ -73,6 +73,14 @@ function Envelope({
           ))}
         </div>
       )}
+      {state === "open" && (
+        <p className="muted">
+          {t(
+            "If this order is refunded, your wallet pays for the shares that were opened.",
+            "如果本订单退款，已被领取的金额会从你的钱包扣回。",
+          )}
+        </p>
+      )}
       <ProblemAlert problem={problem} />
     </>
   );
