@@ -84,7 +84,7 @@ impl ProgressPoller {
     /// Returns the next change. Returns `None` once the purchase is decided, or when the service stops.
     async fn next(&mut self) -> Option<PurchaseProgress> {
         let stopping = self.watch.stopping.clone();
-        stopping.run_until_cancelled(self.next_change()).await?
+        stopping.run_until_cancelled(Box::pin(self.next_change())).await?
     }
 
     async fn next_change(&mut self) -> Option<PurchaseProgress> {
