@@ -6,8 +6,8 @@ import type { Orders } from "../../api/types";
 const CHECKED_AFTER_MS = 5_500;
 
 const FORGOTTEN: Text = [
-  "The checkback of this pause is no longer listed, because a broker forgets its checkbacks when it restarts.",
-  "这段停顿中的回查已无记录，因为消息代理重启后不再保留回查历史。",
+  "No checkback is listed for this pause. There may have been one: a broker forgets its checkbacks when it restarts.",
+  "这段停顿没有回查记录。回查可能发生过：消息代理重启后不再保留回查历史。",
 ];
 
 const WITHDRAWN: Text = [
