@@ -167,7 +167,9 @@ async fn refund_rest(context: &OrderContext, payment: &payment::Model) -> Result
             Err(GatewayError::Unavailable(format!("a refund was made at the same time: {reason}")))
         }
         // This key would repeat the error, and the gateway may still make the refund. So an operator decides on a new key.
-        Err(error @ GatewayError::Internal(_)) => Err(GatewayError::Rejected(error.to_string())),
+        Err(GatewayError::Internal(reason)) => {
+            Err(GatewayError::Rejected(format!("the gateway may still make this refund despite its error: {reason}")))
+        }
         Err(error) => Err(error),
         Ok(()) => context.gateway.payment(id).await,
     }
