@@ -45,8 +45,14 @@ const mayGrant = (entry: Api["AccessEntry"], { actions, kind }: Right) =>
   (entry.resource === "*" || entry.resource.startsWith(`${kind}:`)) &&
   entry.actions.some((action) => action === "All" || actions.includes(action));
 
+/** A retry topic counts as its group, and no access entry can name it. */
+function resourceOf({ kind, names: [name = "…"] }: Right) {
+  const group = kind === "Topic" && /^%RETRY%([^+]+)/.exec(name)?.[1];
+  return group ? `Group:${group}` : `${kind}:${name}`;
+}
+
 function describe(missing: Right[]): Text {
-  const parts = missing.map(({ actions: [action], kind, names: [name = "…"] }) => [action, `${kind}:${name}`]);
+  const parts = missing.map((right) => [right.actions[0], resourceOf(right)]);
   return [
     `Needs ${parts.map(([action, resource]) => `${action} on ${resource}`).join(" and ")}`,
     `需要 ${parts.map(([action, resource]) => `${resource} 的 ${action} 权限`).join("，以及 ")}`,
