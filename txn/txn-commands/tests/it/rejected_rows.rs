@@ -71,6 +71,7 @@ async fn change_is_audited_with_its_outcome() {
     row.send(&row.discard).await.unwrap();
     let line = row.admin.audit(&row.broker).await.unwrap().remove(0);
     assert!(line.by.starts_with("alice") && line.action.starts_with("discard outbox row 1 of default"), "{line:?}");
+    assert!(line.action.contains("through the relay at "), "{line:?}");
     assert_eq!(line.outcome.as_deref(), Some("done"));
 }
 

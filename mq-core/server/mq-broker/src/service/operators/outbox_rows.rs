@@ -43,7 +43,7 @@ impl Service {
             if body.len() > MAX_QUERY_BYTES {
                 return Err(BrokerError::new(ErrorKind::InvalidArgument, "the names are too long for a row"));
             }
-            let action = describe(&change);
+            let action = describe(&change, &relay);
             audit(broker, &by, &action, None).map_err(|error| BrokerError::not_audited(&error))?;
             let broker = broker.clone();
             Ok(Completion::from_future(async move {
@@ -61,12 +61,15 @@ impl Service {
     }
 }
 
-fn describe(OutboxRowChange { action, database, seq, group, topic, message_id, .. }: &OutboxRowChange) -> String {
+/// Names the relay's address too, because the outcome is only its word, and a client chooses its own id.
+fn describe(change: &OutboxRowChange, relay: &Connection) -> String {
+    let OutboxRowChange { action, client_id, database, seq, group, topic, message_id, .. } = change;
     let verb = match action {
         OutboxRowAction::Retry => "retry outbox row",
         OutboxRowAction::Discard => "discard outbox row",
     };
-    AuditEntry::new(verb, &format!("{seq} of {group} for {topic}, message {message_id}, database {database}")).action
+    let row = format!("{seq} of {group} for {topic}, message {message_id}, database {database}");
+    AuditEntry::new(verb, &format!("{row}, through the relay at {} ({client_id})", relay.peer())).action
 }
 
 fn audit(broker: &Broker, by: &str, action: &str, outcome: Option<&str>) -> io::Result<()> {
