@@ -8,7 +8,7 @@ use sea_orm::{
 use shop_platform::gateway::PaymentReport;
 
 use super::tables::PaymentState;
-use super::tables::payment::{Column, Entity, Model};
+use super::tables::payment::{Column, Entity, INTERNAL_ERROR, Model};
 
 /// Returns the payments of an order, oldest first.
 pub(super) async fn for_order(db: &impl ConnectionTrait, order_id: &str) -> Result<Vec<Model>, DbErr> {
@@ -72,6 +72,16 @@ pub(super) async fn mark_paid(
         .exec(tx)
         .await?;
     Ok(moved.rows_affected == 1)
+}
+
+/// Records that the confirmation got status 500, unless the payment was charged or the bank has declined it.
+pub(super) async fn mark_internal_error(tx: &impl ConnectionTrait, gateway_id: &str) -> Result<(), DbErr> {
+    let update = Entity::update_many()
+        .col_expr(Column::Failure, Expr::value(INTERNAL_ERROR))
+        .filter(Column::GatewayId.eq(gateway_id))
+        .filter(Column::State.is_in(PaymentState::UNCHARGED))
+        .filter(Column::Failure.is_null());
+    update.exec(tx).await.map(drop)
 }
 
 /// Makes a new refund due for the order's payments that are in this state. Returns false if there are none.

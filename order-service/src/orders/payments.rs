@@ -12,12 +12,15 @@ use url::Url;
 
 use super::context::OrderContext;
 use super::error::OrderError;
-use super::tables::payment::{ActiveModel, Model};
+use super::tables::payment::{ActiveModel, INTERNAL_ERROR, Model};
 use super::tables::{OrderState, PaymentState, order};
 use super::{payment_rows, reader, settlement};
 
 /// The limit of payments of one order, including rejected ones. It keeps a thief from trying stolen cards on it.
 const MAX_ATTEMPTS: usize = 10;
+/// The limit of an order's payments that got status 500. They are not the buyer's fault, so they do not count as attempts, but
+/// each needs a row.
+const MAX_INTERNAL_ERRORS: usize = 50;
 
 /// How a buyer wants to pay.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -71,10 +74,10 @@ pub(super) async fn start(
     }
     let gateway_id = match unconfirmed {
         Some(gateway_id) => store(context, &order, &request.method, gateway_id).await?,
-        None => create(context, &order, &request.method, earlier.len()).await?,
+        None => create(context, &order, &request.method, &earlier).await?,
     };
     let report = match context.gateway.confirm(&gateway_id, return_url.as_deref()).await {
-        Err(error @ GatewayError::Internal(_)) => abandon(context, &gateway_id, error).await?,
+        Err(error @ GatewayError::Internal(_)) => Box::pin(abandon(context, &gateway_id, error)).await?,
         confirmed => confirmed?,
     };
     respond(context, report).await
@@ -87,6 +90,9 @@ async fn abandon(context: &OrderContext, gateway_id: &str, error: GatewayError) 
     if !matches!(report.status, PaymentStatus::Cancelled | PaymentStatus::Unconfirmed) {
         return Ok(report);
     }
+    let tx = context.txn.begin().await?;
+    payment_rows::mark_internal_error(&tx, gateway_id).await?;
+    tx.commit().await?;
     settlement::settle(context, &report).await?;
     Err(error.into())
 }
@@ -140,19 +146,21 @@ async fn create(
     context: &OrderContext,
     order: &order::Model,
     method: &str,
-    attempt: usize,
+    earlier: &[Model],
 ) -> Result<String, OrderError> {
-    if attempt >= MAX_ATTEMPTS {
-        return Err(OrderError::TooManyPayments(MAX_ATTEMPTS));
+    let rows = earlier.len();
+    let internal_errors = earlier.iter().filter(|payment| payment.has_internal_error()).count();
+    if rows - internal_errors >= MAX_ATTEMPTS || internal_errors >= MAX_INTERNAL_ERRORS {
+        return Err(OrderError::TooManyPayments(rows));
     }
     let new = NewPayment { order_id: &order.id, amount_minor: order.amount_minor, currency: &order.currency, method };
-    let (reason, error) = match context.gateway.create(new, &format!("{}-{attempt}-{method}", order.id)).await {
+    let (reason, error) = match context.gateway.create(new, &format!("{}-{rows}-{method}", order.id)).await {
         Ok(gateway_id) => return store(context, order, method, gateway_id).await,
         Err(GatewayError::Rejected(reason) | GatewayError::NotFound(reason)) => {
             (reason.clone(), OrderError::PaymentRejected(reason))
         }
         // The row gives the next attempt another key. If the gateway has created a payment after all, nobody confirms it.
-        Err(error @ GatewayError::Internal(_)) => (error.to_string(), OrderError::Gateway(error)),
+        Err(error @ GatewayError::Internal(_)) => (INTERNAL_ERROR.to_owned(), OrderError::Gateway(error)),
         Err(error) => return Err(error.into()),
     };
     let payment = Model::rejected(order, method.to_owned(), reason, context.clock.now_ms());

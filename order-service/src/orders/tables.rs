@@ -231,6 +231,9 @@ pub mod payment {
 
     use super::{PaymentState, order};
 
+    /// The `failure` of a payment whose creation or confirmation got status 500, and which has charged nobody.
+    pub const INTERNAL_ERROR: &str = "The payment gateway had an internal error.";
+
     #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel, Serialize, Deserialize, JsonSchema)]
     #[schemars(rename = "Payment")]
     #[sea_orm(table_name = "payments")]
@@ -287,6 +290,10 @@ pub mod payment {
         pub fn rejected(order: &order::Model, method: String, reason: String, now_ms: i64) -> Model {
             let payment = Model::started(order, String::new(), method, now_ms);
             Model { gateway_id: payment.id.clone(), state: PaymentState::Rejected, failure: Some(reason), ..payment }
+        }
+
+        pub fn has_internal_error(&self) -> bool {
+            self.failure.as_deref() == Some(INTERNAL_ERROR)
         }
     }
 

@@ -37,6 +37,33 @@ async fn buyer_pays_at_the_next_attempt_after_a_failed_charge() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn failed_creations_use_up_no_attempts() {
+    let (shop, id) = shop_with_faults(GatewayFaultPlan { fail_creations: 10, ..no_webhooks() }).await;
+    for _ in 0..10 {
+        assert_payment_fails(&shop, &id).await;
+    }
+    assert_eq!(shop.pay_by(CARD, "ann", &id).await.status(), 202);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_charges_use_up_no_attempts() {
+    let (shop, id) = shop_with_faults(GatewayFaultPlan { fail_charges: 10, ..no_webhooks() }).await;
+    for _ in 0..10 {
+        assert_payment_fails(&shop, &id).await;
+    }
+    assert_eq!(shop.pay_by(CARD, "ann", &id).await.status(), 202);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn order_has_at_most_fifty_payments_with_status_500() {
+    let (shop, id) = shop_with_faults(GatewayFaultPlan { fail_creations: u32::MAX, ..no_webhooks() }).await;
+    for _ in 0..50 {
+        assert_payment_fails(&shop, &id).await;
+    }
+    assert_eq!(status_and_name(shop.pay_by(CARD, "ann", &id).await).await, (409, "too_many_payments".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_charge_is_replaced_only_once_it_is_cancelled() {
     let plan = GatewayFaultPlan { fail_charges: 1, reject_cancellations: 1, ..no_webhooks() };
     let (shop, id) = shop_with_faults(plan).await;
