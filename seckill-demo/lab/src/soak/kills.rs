@@ -20,6 +20,9 @@ use tokio_util::sync::CancellationToken;
 const PAUSE_MS: std::ops::Range<u64> = 500..5_000;
 /// The maximum number of requests that each fault of the gateway hits at a time.
 const MAX_FAULTS: u32 = 3;
+/// Each kind of status 500 is planned before one in this many kills. It takes a request away from the other faults, which the
+/// mutants need to do harm.
+const KILLS_PER_INTERNAL_ERROR: u32 = 3;
 /// Beside the parts that are killed, somebody empties Redis now and then.
 const FLUSH: &str = "redis flushed";
 
@@ -32,6 +35,9 @@ pub(super) async fn kill(
     stop: &CancellationToken,
 ) -> Result<Vec<(String, usize)>> {
     let mut rng = Rng::with_seed(seed);
+    // Status 500 has its own generator, so that its frequency does not change which parts a seed kills.
+    let mut error_rng = Rng::with_seed(!seed);
+    let mut rarely = || u32::from(error_rng.u32(..KILLS_PER_INTERNAL_ERROR) == 0);
     let mut kills: Vec<_> = parts(data)?.into_iter().chain([FLUSH.to_owned()]).map(|part| (part, 0)).collect();
     let http = http_client();
     loop {
@@ -42,6 +48,10 @@ pub(super) async fn kill(
         // A gateway that is down forgets its faults, and plays the next ones.
         let mut some = || rng.u32(..=MAX_FAULTS);
         let faults = GatewayFaultPlan {
+            fail_creations: rarely(),
+            fail_charges: rarely(),
+            hide_charges: rarely(),
+            fail_refunds: rarely(),
             reject_refunds: some(),
             reject_cancellations: some(),
             hang_refunds: some().min(1),

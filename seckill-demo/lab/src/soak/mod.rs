@@ -97,7 +97,8 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
         let databases = until("the tables of all services", open).await?;
         let (settled_in, results) = quiescence::settle(at, &databases, receipts, admitted, settle_timeout).await?;
         let payments = all_rows(&databases.gateway).await?;
-        let gateway_faults = gateway_faults::count(&payments, all_rows(&databases.gateway).await?);
+        let keys = all_rows(&databases.gateway).await?;
+        let gateway_faults = gateway_faults::count(&payments, all_rows(&databases.gateway).await?, &keys);
         anyhow::Ok(SoakReport { kills: kills?, gateway_faults, settled_in, results })
     };
     let report = tokio::select! {

@@ -203,6 +203,34 @@ fn invariants_hold_when_shop_has_settled() {
     assert!(results.iter().all(|result| result.holds() && result.rows > 0), "{}", report(&results));
 }
 
+/// Returns a settled shop whose closed order has a rejected payment with the id `lost`.
+fn with_rejected_payment(reason: &str) -> ShopSnapshot {
+    let mut snapshot = settled();
+    let rejected = payment::Model::rejected(&snapshot.orders[2], "card".into(), reason.into(), 0);
+    snapshot.payments.push(payment::Model { gateway_id: "lost".into(), ..rejected });
+    snapshot
+}
+
+#[test]
+fn payment_whose_creation_got_status_500_needs_no_charge() {
+    let results = check(&with_rejected_payment(payment::INTERNAL_ERROR));
+    assert!(results.iter().all(super::InvariantResult::holds), "{}", report(&results));
+}
+
+#[test]
+fn payment_that_was_rejected_for_another_reason_is_a_violation() {
+    let report = report(&check(&with_rejected_payment("The amount is too low.")));
+    assert!(report.contains("payment lost has 1 rows and 0 charges"), "{report}");
+}
+
+#[test]
+fn charge_of_a_payment_that_failed_with_status_500_is_a_violation() {
+    let mut snapshot = with_rejected_payment(payment::INTERNAL_ERROR);
+    snapshot.charges.push(intent::Model { id: "lost".into(), ..snapshot.charges[0].clone() });
+    let report = report(&check(&snapshot));
+    assert!(report.contains("payment lost of order closed is Rejected"), "{report}");
+}
+
 /// Each case changes the rows as a bug would, and names a part of the sentence that has to say so.
 #[test]
 #[expect(clippy::too_many_lines, reason = "it is one table")]

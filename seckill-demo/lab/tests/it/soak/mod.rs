@@ -22,7 +22,15 @@ fn soak(program: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> (Outp
 fn thirty_seconds_of_kills_lose_double_and_strand_nothing() {
     const MAX_SOAKS: usize = 10;
     let program = shop_launcher("shop-lab").unwrap();
-    let mut unseen = vec!["declined payments: ", "failed refunds: ", "repeated webhooks: ", "reordered webhooks: "];
+    let mut unseen = vec![
+        "declined payments: ",
+        "failed refunds: ",
+        "repeated webhooks: ",
+        "reordered webhooks: ",
+        "creations with status 500: ",
+        "charges with status 500: ",
+        "refunds with status 500: ",
+    ];
     for _ in 0..MAX_SOAKS {
         let (output, text) = soak(&program, &["--minutes", "0.5"], &[]);
         assert!(output.status.success(), "{text}");
