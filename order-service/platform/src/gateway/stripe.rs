@@ -432,3 +432,35 @@ impl Event {
         id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_').then(|| id.to_owned())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::routing::{get, post};
+    use mq_net::Listener;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::signature::Secret;
+
+    #[tokio::test]
+    async fn status_500_holds_other_buyers_back_if_the_probe_fails_too() {
+        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let routes = Router::new()
+            .route("/v1/payment_intents", post(async || StatusCode::INTERNAL_SERVER_ERROR))
+            .route("/v1/events", get(async || StatusCode::INTERNAL_SERVER_ERROR));
+        tokio::spawn(crate::http::serve(listener, routes, CancellationToken::new()));
+        let options = GatewayOptions { url, api_key: Secret::new("key"), webhook_secret: Secret::new("secret") };
+        let client = GatewayClient::new(options, Clock::new(|| 0)).unwrap();
+        let first = NewPayment { order_id: "first", amount_minor: 1_000, currency: "CNY", method: "pm_card_visa" };
+        for _ in 0..breaker::FAILURE_THRESHOLD {
+            let result = client.create(first, "first").await;
+            assert!(matches!(result, Err(GatewayError::Internal(_))), "{result:?}");
+        }
+
+        let result = client.create(NewPayment { order_id: "other", ..first }, "other").await;
+        assert!(matches!(result, Err(GatewayError::Unavailable(_))), "{result:?}");
+        assert_eq!(client.breaker.report(), breaker::BreakerReport { is_open: true, delayed_calls: 1 });
+    }
+}
