@@ -263,3 +263,30 @@ withCluster("rejected rows are retried and discarded through their relay, and au
   for (const action of ["retry outbox row 1", "discard outbox row 2"])
     await expect(row(panel(page, "Audit"), action).first()).toContainText(/alice.*done/);
 });
+
+withCluster("an explanation links to the rejected rows of its key", async ({ page, cluster }) => {
+  await cluster.startCheckback([]);
+  const relay = await cluster.startRelay();
+  await relay.sql(
+    `INSERT INTO checkback_outbox (topic, body_text, message_keys, delay_ms) VALUES
+    ('ORDER_PAID', '{}', 'order-7', 45 * 86400000), ('ORDER_PAID', '{}', 'order-8', 45 * 86400000)`,
+  );
+  await page.goto(`${cluster.console}explain?key=order-8`);
+  await follow(page, "Retry or discard rejected rows");
+  await expect(page).toHaveURL(/outboxes\?key=order-8$/);
+  await expect(row(panel(page, "Rejected rows"), "transactionMaxDelaySec")).toContainText("order-8");
+});
+
+withCluster("an explanation offers no retry for an outbox row that only waits", async ({ page, cluster }) => {
+  await cluster.startCheckback([]);
+  const relay = await cluster.startRelay();
+  await relay.sql(
+    `INSERT INTO checkback_outbox (topic, body_text, message_keys, producer_group) VALUES
+    ('ORDER_PAID', '{}', 'order-8', 'misspelt')`,
+  );
+  const rejectedRows = page.waitForResponse(/api\/outboxes\/rejected/);
+  await page.goto(`${cluster.console}explain?key=order-8`);
+  await rejectedRows;
+  await expect(panel(page, "Timeline")).toContainText("committed in the outbox");
+  await expect(page.getByRole("link", { name: "Retry or discard rejected rows" })).toHaveCount(0);
+});

@@ -50,9 +50,7 @@ export function Explain() {
                 isOpen={() => true}
                 renderRemedy={(remedy) => <RemedyButton remedy={remedy} />}
               />
-              {explanation.timeline.some(({ stage }) => stage === "outbox") && (
-                <Link href="/outboxes">{t("Retry or discard rejected rows", "重试或丢弃被拒绝的行")}</Link>
-              )}
+              {explanation.timeline.some(({ stage }) => stage === "outbox") && <RejectedRowsLink wanted={key} />}
               <Places title={t("Searched: ", "已查找：")} places={explanation.searched} />
               <Places title={t("Not searched: ", "未查找：")} places={explanation.unsearched} />
             </>
@@ -61,6 +59,19 @@ export function Explain() {
       )}
     </Page>
   );
+}
+
+/** An outbox step may also be a row that only waits, so this asks for the rows that the linked page would list. */
+function RejectedRowsLink({ wanted: key }: { wanted: string }) {
+  const t = useText();
+  const { data } = useResponse(
+    ["rejected rows", key],
+    () => api.GET("/api/outboxes/rejected", { params: { query: { key } } }),
+    5_000,
+  );
+  if (!data?.rows.length) return null;
+  const href = address(["outboxes"], { key });
+  return <Link href={href}>{t("Retry or discard rejected rows", "重试或丢弃被拒绝的行")}</Link>;
 }
 
 function Places({ title, places }: { title: string; places: string[] }) {
