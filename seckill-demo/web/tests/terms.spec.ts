@@ -88,6 +88,18 @@ test("a buyer is told what a refund charges for a shared red packet", async ({ p
   await inspect(page, "refund-terms");
 });
 
+test("a buyer is promised only what a partial refund has left", async ({ page }) => {
+  await orderTea(page);
+  const started = page.waitForResponse(/\/pay$/);
+  await pay(page, "Your card works");
+  const { gateway_id } = await (await started).json();
+  await expectState(page, "Shipped");
+  await operate(page, "POST", `/gateway/payments/${gateway_id}/refund`, { amount_minor: 800 });
+  await expect(panel(page, "Summary")).toContainText("You have ¥8.00 back.");
+  await press(page, "Return it for a refund");
+  await expect(page.getByRole("dialog")).toContainText("You get ¥80.00 back.");
+});
+
 test("an operator is told what a refund does, and can go back", async ({ page }) => {
   const order = await orderTea(page);
   const orderPage = page.url();

@@ -40,7 +40,7 @@ export function Order({ id }: { id: string }) {
               {payments.map((payment) => (
                 <RefundNote key={payment.id} payment={payment} />
               ))}
-              <Choices order={shown} />
+              <Choices order={shown} payments={payments} />
             </>
           )}
         </LivePanel>
@@ -136,7 +136,7 @@ function Texts({ order: { id, user_id } }: { order: Orders["Order"] }) {
   );
 }
 
-function Choices({ order }: { order: Orders["Order"] }) {
+function Choices({ order, payments }: { order: Orders["Order"]; payments: Orders["Payment"][] }) {
   const t = useText();
   const { id, state, user_id, sale_id, returning_ms } = order;
   const request = { params: { path: { id } } };
@@ -169,7 +169,7 @@ function Choices({ order }: { order: Orders["Order"] }) {
           label={isSent ? t("Return it for a refund", "退货退款") : t("Ask for a refund", "申请退款")}
           act={() => owner.POST(isSent ? "/orders/{id}/return-request" : "/orders/{id}/refund", request)}
         >
-          <RefundTerms order={order} />
+          <RefundTerms order={order} payments={payments} />
           {onlyOnce}
         </ConfirmedAction>
       )}

@@ -5,13 +5,15 @@ import type { Orders } from "../../api/types";
 import { useFormat } from "../../ui/format";
 
 /** Tells a buyer what the refund of an order gives and takes. */
-export function RefundTerms({ order: { id, user_id, amount_minor, currency, coupon_id } }: { order: Orders["Order"] }) {
+export function RefundTerms({ order, payments }: { order: Orders["Order"]; payments: Orders["Payment"][] }) {
+  const { id, user_id, amount_minor, currency, coupon_id } = order;
   const t = useText();
   const { money } = useFormat();
   const { data: packet } = usePolled(amount_minor > 0 ? ["packet", user_id, id] : null, () =>
     buyer(user_id).GET("/packets/{order}", { params: { path: { order: id } } }),
   );
-  const amount = money(amount_minor, currency);
+  const refundedMinor = payments.find(({ pays_order }) => pays_order)?.refunded_minor ?? 0;
+  const amount = money(amount_minor - refundedMinor, currency);
   const opened = packet && money(packet.opened_minor, currency);
   return (
     <>
