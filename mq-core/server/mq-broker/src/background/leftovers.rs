@@ -7,7 +7,7 @@ use std::time::Duration;
 use mq_protocol::topic;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::broker::Broker;
 use crate::error::BrokerError;
@@ -40,29 +40,15 @@ fn remove(broker: &Broker) -> Result<(), BrokerError> {
     if let Ok(timers) = broker.delivery.timers() {
         timers.retain_counters(has_topic);
     }
-    // The other steps write before they remove.
+    // A retirement writes before it removes.
     if !broker.log.store.has_room() {
         return Ok(());
     }
-    broker.log.store.retire_queues(|name| !has_topic(name))?;
-    if broker.replication.check_leads().is_ok() {
-        delete_expired_dead_letter_topic(broker)?;
-    }
+    // The topic of a deleted group's dead letters stays, because its deletion could take a new dead letter with it, if the group is
+    // created again meanwhile. An empty queue can retire at any moment.
+    let is_of_deleted_group = |name: &str| {
+        name.strip_prefix(topic::DLQ_PREFIX).is_some_and(|group| broker.metadata.groups.get(group).is_none())
+    };
+    broker.log.store.retire_queues(|name| !has_topic(name) || is_of_deleted_group(name))?;
     Ok(())
-}
-
-/// Deletes one topic of a deleted group whose dead letters have all expired. A deletion waits for the replicas, so a stop must not
-/// wait for many. It begins the next round.
-fn delete_expired_dead_letter_topic(broker: &Broker) -> Result<(), BrokerError> {
-    let has_expired = |name: &String| {
-        let ends = broker.log.store.queue_ends(name);
-        !ends.is_empty() && ends.iter().all(|(_, queue, end)| broker.log.first_stored_offset(name, *queue) >= *end)
-    };
-    let mut groups = broker.groups_with_dead_letter_topic();
-    groups.retain(|group| broker.metadata.groups.get(group).is_none());
-    let Some(name) = groups.iter().map(|group| topic::dead_letter_topic(group)).find(has_expired) else {
-        return Ok(());
-    };
-    info!(topic = name, "the last dead letter of a deleted group has expired, so its topic is deleted");
-    broker.delete_topics(&[name])
 }
