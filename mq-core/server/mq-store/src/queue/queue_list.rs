@@ -24,7 +24,7 @@ use crate::skipped_ranges::SkippedRangeTally;
 
 pub(crate) const QUEUE_LIST: &str = "checkback/queues";
 const MAGIC: &[u8; 8] = b"CBQUEUE1";
-/// Room for 100,000 topics with eight queues each. A start reads no more.
+/// Room for 100,000 topics with eight queues each. A start reads no more, so no longer list is written.
 const MAX_BYTES: u64 = 64 << 20;
 /// A topic is the name of a directory, so its length never has this bit.
 const RETIRED: u16 = 1 << 15;
@@ -72,10 +72,19 @@ impl SavedQueueList {
         Self::Intact(entries)
     }
 
-    /// Saves the list, whose entries must all be durable. Returns false if the write fails. Without a clean end, an
-    /// older list or none only protects less.
+    /// Saves the list, whose entries must all be durable. Returns false if the list is too long or the write fails.
+    /// Without a clean end, an older list or none only protects less.
     pub(crate) fn save(&self, backend: &dyn Backend) -> bool {
-        let saved = backend::replace_file(backend, QUEUE_LIST, &encode(self.entries())).at_path(backend, QUEUE_LIST);
+        let bytes = encode(self.entries());
+        if bytes.len() as u64 > MAX_BYTES {
+            tracing::warn!(
+                bytes = bytes.len(),
+                limit = MAX_BYTES,
+                "the list of queues is too long to be written; the queues of deleted topics keep their files"
+            );
+            return false;
+        }
+        let saved = backend::replace_file(backend, QUEUE_LIST, &bytes).at_path(backend, QUEUE_LIST);
         if let Err(error) = &saved {
             tracing::warn!(%error, "the list of queues was not written; the next start may miss removed queue files");
         }
@@ -213,4 +222,28 @@ fn decode(bytes: &[u8]) -> Option<Vec<QueueListEntry>> {
         rest = behind;
     }
     Some(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::MemoryBackend;
+
+    #[test]
+    fn list_that_is_too_long_to_load_does_not_replace_the_saved_one() {
+        const TOPIC_BYTES: usize = 32_000;
+        let entry = QueueListEntry {
+            topic: "T".repeat(TOPIC_BYTES).into(),
+            id: QueueId(0),
+            min: QueueOffset(1),
+            next: QueueOffset(1),
+            is_retired: true,
+        };
+        let backend = MemoryBackend::default();
+        let short = SavedQueueList::Intact(vec![entry.clone()]);
+        assert!(short.save(&backend));
+        let long = SavedQueueList::Intact(vec![entry; MAX_BYTES as usize / TOPIC_BYTES + 1]);
+        assert!(!long.save(&backend));
+        assert_eq!(SavedQueueList::load(&backend).unwrap(), short);
+    }
 }
