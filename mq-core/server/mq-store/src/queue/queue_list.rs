@@ -48,10 +48,14 @@ pub(crate) enum SavedQueueList {
 impl SavedQueueList {
     /// Loads the list for a start.
     pub(crate) fn load_or_warn(backend: &dyn Backend) -> Self {
-        Self::load(backend).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the list of queues cannot be read; this start does not notice removed queue files");
-            Self::Unreadable
-        })
+        const LOSS: &str = "this start does not notice removed queue files, and loses the offsets of deleted topics whose \
+                            deletion has left the log";
+        match Self::load(backend) {
+            Ok(Self::Unreadable) => tracing::warn!("the list of queues is damaged; {LOSS}"),
+            Err(error) => tracing::warn!(%error, "the list of queues cannot be read; {LOSS}"),
+            Ok(list) => return list,
+        }
+        Self::Unreadable
     }
 
     pub(crate) fn load(backend: &dyn Backend) -> Result<Self, DiskError> {

@@ -28,7 +28,7 @@ pub(super) fn check(
         }
     }
     if SavedQueueList::load(backend)? == SavedQueueList::Unreadable {
-        let what = "its checksum does not match";
+        let what = "its checksum does not match, so the offsets of deleted topics are lost once their deletion has left the log";
         report.add(VerifyFinding {
             bytes: None,
             ..finding(Severity::Derived, QUEUE_LIST, 0..0, what, RepairAdvice::Start)
