@@ -2,8 +2,10 @@
 
 use mq_admin::{Admin, Master};
 use mq_client::ClientOptions;
-use mq_protocol::body::{OutboxRowAction, OutboxRowChange, RelayQuery};
-use mq_test_support::eventually;
+use mq_protocol::body::{HeartbeatData, OutboxRowAction, OutboxRowChange, ProducerData, RelayQuery, to_json};
+use mq_protocol::codes::{request, response};
+use mq_protocol::command::Command;
+use mq_test_support::{FrameClient, eventually};
 use mq_testkit::cluster::Cluster;
 
 use crate::fixture::{Relay, ServiceDatabase, execute, expect_published, insert_rows, start_cluster};
@@ -89,4 +91,21 @@ async fn row_that_is_no_longer_rejected_is_not_discarded() {
     execute(&row.database.pool, "UPDATE checkback_outbox SET state = 'held' WHERE seq = 1").await;
     let error = row.send(&row.discard).await.unwrap_err();
     assert!(error.contains("no rejected row 1"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn change_is_rejected_while_two_connections_have_the_id_of_the_relay() {
+    let row = Box::pin(RejectedRow::start()).await;
+    let relay =
+        ProducerData { group_name: row.discard.group.clone(), checkback_relay: true, ..ProducerData::default() };
+    let heartbeat = HeartbeatData {
+        client_id: row.discard.client_id.clone(),
+        producer_data_set: vec![relay],
+        ..HeartbeatData::default()
+    };
+    let mut twin = FrameClient::connect(row.cluster.broker).await;
+    let registered = twin.call(Command::request(request::HEART_BEAT).with_body(to_json(&heartbeat))).await;
+    assert_eq!(registered.code, response::SUCCESS);
+    let error = row.send(&row.discard).await.unwrap_err();
+    assert!(error.contains("several connections claim"), "{error}");
 }

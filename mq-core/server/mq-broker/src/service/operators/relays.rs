@@ -118,10 +118,23 @@ impl Service {
     }
 }
 
+/// Fails if several connections match. A client chooses its own id, so the wrong one could respond in the relay's name.
 pub(super) fn connected_relay(broker: &Broker, group: &str, client_id: &str) -> Result<Connection, BrokerError> {
-    let mut relays = broker.peers.clients.relays().into_iter();
-    let found = relays.find(|(relay, _)| relay.group == group && relay.client_id == client_id);
-    found.map(|(_, connection)| connection).ok_or_else(|| BrokerError::member_not_online(group, client_id))
+    let mut relays = broker.peers.clients.relays();
+    relays.retain(|(relay, _)| relay.group == group && relay.client_id == client_id);
+    match relays.as_slice() {
+        [] => Err(BrokerError::member_not_online(group, client_id)),
+        [(_, connection)] => Ok(connection.clone()),
+        [(_, one), (_, other), ..] => {
+            let reason = format!(
+                "several connections claim to be the relay {client_id} of {group}, such as {} and {}: stop the wrong \
+                 client, or try again if the relay has just reconnected",
+                one.peer(),
+                other.peer()
+            );
+            Err(BrokerError::new(ErrorKind::FailedPrecondition, reason))
+        }
+    }
 }
 
 async fn call(relay: &Connection, request: BrokerToClientRequest) -> Result<RelayReport, BrokerError> {
