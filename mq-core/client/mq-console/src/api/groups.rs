@@ -9,6 +9,7 @@ use mq_admin::QueueProgress;
 use mq_client::ClientError;
 use mq_protocol::body::{GroupSummary, SubscriptionGroupConfig, name_matches};
 use mq_protocol::codes::response;
+use mq_protocol::throttle::GroupThrottle;
 use mq_protocol::topic::{self, is_system_group};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -57,9 +58,10 @@ pub(crate) struct Group {
 }
 
 /// What keeps the brokers from delivering to a group at full speed.
-#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum GroupRestriction {
+    // The strongest one is first.
     Disabled,
     Paused,
     Throttled,
@@ -67,13 +69,25 @@ pub(super) enum GroupRestriction {
 
 impl GroupRestriction {
     /// Returns the strongest one.
-    pub(super) fn of(group: &GroupSummary) -> Option<Self> {
+    fn of(group: &GroupSummary) -> Option<Self> {
         if group.is_disabled {
             Some(Self::Disabled)
         } else if group.is_paused {
             Some(Self::Paused)
         } else {
             group.is_throttled.then_some(Self::Throttled)
+        }
+    }
+
+    /// Returns the strongest one in a group's settings on one broker.
+    pub(super) fn from_settings(group: &SubscriptionGroupConfig) -> Option<Self> {
+        let throttle = GroupThrottle::from_group(group, mq_client::now());
+        if !group.consume_enable {
+            Some(Self::Disabled)
+        } else if throttle.pause.is_some() {
+            Some(Self::Paused)
+        } else {
+            throttle.is_active().then_some(Self::Throttled)
         }
     }
 }

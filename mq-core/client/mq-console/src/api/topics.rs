@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::{Extension, Path, Query};
-use mq_admin::{Master, QueueProgress, TopicSettings};
+use mq_admin::{Master, QueueProgress, TopicSettings, concurrently};
 use mq_client::{ClientError, RouteError};
 use mq_protocol::body::{self, TopicKind, TopicListQuery, TopicSummary, perm};
 use mq_protocol::topic::{self, is_system_group};
@@ -190,17 +190,30 @@ async fn readers(console: &Console, masters: &[Master], topic: &str) -> Result<V
         groups.extend(console.admin.groups_of(master, topic).await?);
     }
     groups.retain(|group| !is_system_group(group));
-    // Apache's brokers report no restrictions, and their summaries take many requests.
-    let summaries =
-        if console.are_checkback(masters).await? { console.admin.group_summaries(masters).await? } else { Vec::new() };
-    let mut readers = Vec::new();
-    for group in groups.into_iter().take(MAX_ROWS as usize) {
-        let progress = none_if_denied(console.admin.progress(&group, Some(topic)).await)?;
-        let lag = progress.map(|progress| progress.queues.iter().map(QueueProgress::lag).sum::<u64>());
-        let restriction = summaries.iter().find(|summary| summary.name == group).and_then(GroupRestriction::of);
-        readers.push(TopicGroupLag { group, lag, restriction });
+    let mut tables = Vec::new();
+    // The list of groups shows no restrictions on Apache's brokers either.
+    if console.are_checkback(masters).await? {
+        for master in masters {
+            tables.push(console.admin.all_groups(master).await?);
+        }
     }
-    Ok(readers)
+    let mut calls = Vec::new();
+    for group in groups.into_iter().take(MAX_ROWS as usize) {
+        let restriction = tables.iter().filter_map(|table| GroupRestriction::from_settings(table.get(&group)?)).min();
+        calls.push(reader(console, topic, group, restriction));
+    }
+    concurrently(calls).await
+}
+
+async fn reader(
+    console: &Console,
+    topic: &str,
+    group: String,
+    restriction: Option<GroupRestriction>,
+) -> Result<TopicGroupLag, ClientError> {
+    let progress = none_if_denied(console.admin.progress(&group, Some(topic)).await)?;
+    let lag = progress.map(|progress| progress.queues.iter().map(QueueProgress::lag).sum::<u64>());
+    Ok(TopicGroupLag { group, lag, restriction })
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
