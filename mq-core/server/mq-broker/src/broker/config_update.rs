@@ -78,8 +78,9 @@ pub(crate) struct ValidatedConfigUpdate {
 }
 
 /// Checks an update of `current` for a disk with this usage, without applying it. The next start accepts whatever this
-/// accepts. A pinned key keeps its value.
+/// accepts. A pinned key keeps its value. `current` has the changes that wait for that start, and `running` lacks them.
 pub(crate) fn plan(
+    running: &BrokerConfig,
     current: &BrokerConfig,
     text: &str,
     disk: DiskUsage,
@@ -95,7 +96,7 @@ pub(crate) fn plan(
     let warnings = config.apply_pairs(pairs.iter().filter(|(key, _)| !current.pinned.contains(key)).cloned())?;
     config.check(disk.limit_bytes)?;
     check_free_space(current, &config, disk)?;
-    check_stays_reachable(current, &config)?;
+    check_stays_reachable(running, current, &config)?;
     let mut remarks = Vec::new();
     for warning in warnings {
         match warning {
@@ -122,13 +123,18 @@ fn check_free_space(current: &BrokerConfig, changed: &BrokerConfig, disk: DiskUs
 }
 
 /// Rejects a change that no tool could undo after the next start, because the broker would not start or not be found.
-fn check_stays_reachable(current: &BrokerConfig, changed: &BrokerConfig) -> Result<(), ConfigUpdateError> {
+fn check_stays_reachable(
+    running: &BrokerConfig,
+    current: &BrokerConfig,
+    changed: &BrokerConfig,
+) -> Result<(), ConfigUpdateError> {
     let is_slave = |config: &BrokerConfig| !config.replication.in_group && config.replication.role == BrokerRole::Slave;
     if is_slave(current) != is_slave(changed) {
         return Err(ConfigUpdateError::SwitchesRole);
     }
-    let keeps_name_server = current.name_servers.iter().any(|address| changed.name_servers.contains(address));
-    if !current.name_servers.is_empty() && !keeps_name_server {
+    // A name server that waits for the next start may be a typo.
+    let keeps_name_server = running.name_servers.iter().any(|address| changed.name_servers.contains(address));
+    if changed.name_servers != current.name_servers && !running.name_servers.is_empty() && !keeps_name_server {
         return Err(ConfigUpdateError::LeavesNameServers);
     }
     let metrics_port = |config: &BrokerConfig| config.metrics_enabled.then_some(config.metrics_port);
@@ -249,7 +255,7 @@ mod tests {
     fn rejection(text: &str) -> Option<ConfigUpdateError> {
         let mut current = BrokerConfig::default();
         current.apply("namesrvAddr=a:1").expect("valid");
-        plan(&current, text, EMPTY).err()
+        plan(&current, &current, text, EMPTY).err()
     }
 
     #[test]
@@ -270,6 +276,15 @@ mod tests {
     }
 
     #[test]
+    fn tool_cannot_replace_the_running_name_servers_in_two_steps() {
+        let mut running = BrokerConfig::default();
+        running.apply("namesrvAddr=a:1").expect("valid");
+        let pending = plan(&running, &running, "namesrvAddr=a:1;typo:1", EMPTY).expect("valid").config;
+        let planned = plan(&running, &pending, "namesrvAddr=typo:1", EMPTY);
+        assert!(matches!(planned, Err(ConfigUpdateError::LeavesNameServers)));
+    }
+
+    #[test]
     fn tool_cannot_give_the_metrics_a_port_of_the_broker() {
         let metrics = |port: u16| rejection(&format!("metricsExporterType=PROM\nmetricsPromExporterPort={port}"));
         assert!(matches!(metrics(10911), Some(ConfigUpdateError::PortInUse(10911))));
@@ -278,6 +293,7 @@ mod tests {
 
     #[test]
     fn update_is_atomic_and_reports_settings_that_need_a_restart() {
+        let config = BrokerConfig::default();
         let waits = "saved; takes effect at the next start: ";
         for (text, expected) in [
             ("transactionCheckInterval=31000", Ok(None)),
@@ -302,10 +318,10 @@ mod tests {
                     .to_owned()),
             ),
         ] {
-            let planned = plan(&BrokerConfig::default(), text, EMPTY);
+            let planned = plan(&config, &config, text, EMPTY);
             assert_eq!(planned.map(|planned| planned.remark).map_err(|error| error.to_string()), expected, "{text}");
         }
-        let planned = plan(&BrokerConfig::default(), "brokerPermission=4", EMPTY).expect("valid");
+        let planned = plan(&config, &config, "brokerPermission=4", EMPTY).expect("valid");
         assert_eq!(planned.config.live.permission, 4);
     }
 }

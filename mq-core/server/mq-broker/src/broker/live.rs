@@ -162,7 +162,8 @@ impl Broker {
         change_inherited: impl FnOnce(&mut InheritedSettings),
     ) -> Result<Option<String>, ConfigUpdateError> {
         let changed = self.settings.changed.lock();
-        let planned = config_update::plan(&self.settings.next.load(), text, self.log.store.disk_usage()?)?;
+        let disk = self.log.store.disk_usage()?;
+        let planned = config_update::plan(&self.settings.config, &self.settings.next.load(), text, disk)?;
         if !planned.pairs.is_empty() {
             changed.update(&planned.pairs, removed)?;
             info!(settings = describe(&planned.pairs), "settings changed");
