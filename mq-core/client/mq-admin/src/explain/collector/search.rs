@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 use mq_client::{ClientError, ReceivedMessage, TRACE_TOPIC, TraceRecord};
 use mq_protocol::cluster::ClusterView;
 use mq_protocol::ids::{LogOffset, UnixMillis};
 
+use super::inboxes::InboxLimits;
 use super::rejection::none_if_rejected;
 use crate::messages::{MAX_RESULTS, SearchStart};
 use crate::{Admin, Master, RelaySurvey, RuntimeStats, concurrently};
@@ -25,8 +25,7 @@ pub(super) struct FactCollector<'a> {
     pub(super) brokers_with_gaps: BTreeSet<String>,
     pub(super) start: SearchStart,
     pub(super) relays: RelaySurvey,
-    /// How long the relays have searched inboxes. Its lock allows one search at a time, because a busy relay rejects queries.
-    pub(super) inbox_search_time: tokio::sync::Mutex<Duration>,
+    pub(super) inbox_limits: InboxLimits,
     pub(super) truncated_topics: Mutex<BTreeSet<String>>,
 }
 
@@ -58,7 +57,7 @@ impl<'a> FactCollector<'a> {
             brokers_with_gaps,
             start: SearchStart::default(),
             relays: RelaySurvey::default(),
-            inbox_search_time: tokio::sync::Mutex::default(),
+            inbox_limits: InboxLimits::default(),
             truncated_topics: Mutex::default(),
         })
     }
