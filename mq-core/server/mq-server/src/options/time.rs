@@ -1,6 +1,30 @@
 //! The times and durations that flags take. A flag accepts each time that `mq` prints.
 
+use anyhow::{Result, ensure};
+use mq_admin::OffsetResetTarget;
 pub(crate) use mq_admin::time::{TimeSpec, parse_duration, parse_future_time, parse_time};
+use mq_client::UnixMillis;
+
+use crate::output::timestamp;
+
+/// Returns the times of `--from` and `--until`. Rejects a span that ends before it begins, because its empty result would look
+/// like an answer.
+pub(crate) fn resolve_span(
+    from: Option<TimeSpec>,
+    until: Option<TimeSpec>,
+) -> Result<(Option<UnixMillis>, Option<UnixMillis>)> {
+    let now = timestamp::now();
+    let time = |spec: TimeSpec| match spec.resolve(now) {
+        OffsetResetTarget::Time(time) => time,
+        OffsetResetTarget::End => UnixMillis(i64::MAX),
+    };
+    let (from, until) = (from.map(time), until.map(time));
+    ensure!(
+        from.zip(until).is_none_or(|(from, until)| from <= until),
+        "--from is after --until; a duration counts back from now, as in --from 2h --until 30m"
+    );
+    Ok((from, until))
+}
 
 /// Parses a topic's retention. Returns 0 for the broker's default.
 pub(crate) fn parse_retention_hours(text: &str) -> Result<u64, String> {
@@ -23,10 +47,22 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
+    use super::{TimeSpec, resolve_span};
     use crate::output::timestamp;
 
     const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
     const ZONES: [&str; 4] = ["UTC0", "CST-8", "CET-1CEST,M3.5.0,M10.5.0/3", "NST3:30NDT,M3.2.0,M11.1.0"];
+
+    #[test]
+    fn span_is_rejected_only_if_it_ends_before_it_begins() {
+        let is_valid =
+            |from: &str, until: &str| resolve_span(from.parse::<TimeSpec>().ok(), until.parse().ok()).is_ok();
+        assert!(!is_valid("30m", "1h"));
+        assert!(!is_valid("end", "1h"));
+        assert!(is_valid("1h", "30m"));
+        assert!(is_valid("1h", "1h"));
+        assert!(is_valid("start", "end"));
+    }
 
     #[test]
     fn printed_time_parses_back() {

@@ -8,7 +8,7 @@ use mq_admin::{Admin, MessageFilter, OffsetResetTarget};
 use mq_client::{ClientError, Filter, MessageQueue, PullConsumer, QueueOffset, ReceivedMessage, UnixMillis};
 use mq_protocol::topic::TOOLS_GROUP;
 
-use crate::options::time::TimeSpec;
+use crate::options::time::{TimeSpec, resolve_span};
 use crate::output::timestamp;
 
 /// The limit of one command, which holds all messages in memory.
@@ -103,11 +103,12 @@ impl ReadMessagesOptions {
 
 /// Returns the first messages in the order in which they were stored.
 pub(super) async fn read(admin: &Admin, options: &ReadMessagesOptions) -> Result<Vec<ReceivedMessage>> {
+    let (_, until) = resolve_span(options.from, options.until)?;
     let consumer = consumer(admin, options).await?;
     let queues = queues(admin, options).await?;
     let mut found = Vec::new();
     for queue in &queues {
-        found.extend(read_queue(admin, &consumer, queue, options).await?);
+        found.extend(read_queue(admin, &consumer, queue, options, until).await?);
     }
     consumer.close().await;
     found.sort_by_key(|message| (message.store_timestamp, message.log_offset));
@@ -131,17 +132,14 @@ async fn read_queue(
     consumer: &PullConsumer,
     queue: &MessageQueue,
     options: &ReadMessagesOptions,
+    until: Option<UnixMillis>,
 ) -> Result<Vec<ReceivedMessage>> {
-    let until = match options.until.map(|until| until.resolve(timestamp::now())) {
-        None | Some(OffsetResetTarget::End) => UnixMillis(i64::MAX),
-        Some(OffsetResetTarget::Time(time)) => time,
-    };
     let from = position(consumer, queue, options, TimeSpec::Start).await?;
     let limit = options.limit();
     let filter = options.filter();
     let mut found = Vec::new();
     let keep = |message: ReceivedMessage| {
-        if message.store_timestamp > until {
+        if until.is_some_and(|until| message.store_timestamp > until) {
             return ControlFlow::Break(());
         }
         if filter.matches(&message) {

@@ -3,12 +3,10 @@
 use anyhow::{Result, bail};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use mq_admin::{Admin, OffsetResetTarget};
-use mq_client::UnixMillis;
+use mq_admin::Admin;
 use mq_protocol::dead_letter::{DeadLetterFilter, DeadLetterState, error_pattern};
 
-use crate::options::time::TimeSpec;
-use crate::output::timestamp;
+use crate::options::time::{TimeSpec, resolve_span};
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct DeadLetterFlags {
@@ -33,15 +31,12 @@ pub(crate) struct DeadLetterFlags {
 impl DeadLetterFlags {
     /// Returns the filter for the open dead letters of a group.
     pub(super) async fn filter(&self, admin: &Admin, group: &str) -> Result<DeadLetterFilter> {
-        let time = |spec: TimeSpec| match spec.resolve(timestamp::now()) {
-            OffsetResetTarget::Time(time) => time,
-            OffsetResetTarget::End => UnixMillis(i64::MAX),
-        };
+        let (from, to) = resolve_span(self.from, self.until)?;
         let filter = DeadLetterFilter {
             key: self.key.clone(),
             topic: self.topic.clone(),
-            from: self.from.map(time),
-            to: self.until.map(time),
+            from,
+            to,
             ..DeadLetterFilter::default()
         };
         let Some(text) = &self.error else { return Ok(filter) };
