@@ -6,6 +6,7 @@ use std::time::Duration;
 use mq_test_support::eventually;
 use order_service::orders::stock::ProductStock;
 use order_service::orders::tables::OrderState;
+use sea_orm::ConnectionTrait;
 use serde_json::json;
 use shop_platform::events::ReservationOutcome::{self, Rejected, Released, Sold};
 use shop_platform::events::{self, Purchase, ReservationEnd};
@@ -138,4 +139,14 @@ async fn sale_and_product_count_the_same_units_as_sold_after_refunds() {
     assert_eq!(sold().await, (1, 1), "the shipped unit is not back yet");
     shop.act("op", "orders/shipped/return").await;
     assert_eq!(sold().await, (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sale_of_an_earlier_release_with_an_unpayable_price_can_be_stopped() {
+    let sale = SaleFixture::open(3, DAY).await;
+    let old_price = "UPDATE sales SET unit_price_minor = 18655, currency = 'KWD'";
+    sale.shop.orders_db.execute_unprepared(old_price).await.unwrap();
+    let response = sale.shop.post("op", "sales/s1/stop", &json!({})).await;
+    let stopped: serde_json::Value = response.json().await.unwrap();
+    assert!(stopped["stopped_ms"].is_i64(), "{stopped}");
 }
