@@ -44,6 +44,7 @@ pub(crate) struct BrokerDetails {
 
 /// A key of `broker.conf`. Only a setting of Checkback's broker has more than its value.
 #[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 struct BrokerSettingEntry {
     key: String,
     value: String,

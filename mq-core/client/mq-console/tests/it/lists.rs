@@ -59,7 +59,10 @@ async fn groups_are_listed_by_lag_with_the_stats_of_their_pages() {
     let oldest = console.get("/api/messages?topic=orders&since=0").await["rows"][0]["storedAt"].clone();
     assert_eq!((&groups[0]["waitingSince"], &groups[3]["waitingSince"]), (&oldest, &Value::Null));
     assert_eq!(console.get("/api/groups/idle-07").await["lag"], 2);
-    assert_eq!(console.get("/api/topics/orders").await["groups"]["rows"][0], json!({"group": "idle-07", "lag": 2}));
+    assert_eq!(
+        console.get("/api/topics/orders").await["groups"]["rows"][0],
+        json!({"group": "idle-07", "lag": 2, "restriction": null})
+    );
     assert_eq!(
         column(rows(&console.get("/api/groups?sort=name&search=-5&limit=2").await), "/name"),
         ["idle-50", "idle-51"]

@@ -64,6 +64,8 @@ pub struct QueuedPushRequest {
 pub struct ClientResponse {
     /// The client's own code of its failure. `None`: it has succeeded.
     pub error_code: Option<i32>,
+    /// The client does not know the request.
+    pub is_unsupported: bool,
     pub remark: Option<ByteString>,
     pub fields: ExtFields,
     pub body: Bytes,

@@ -57,5 +57,12 @@ fn command(pushed: BrokerToClientRequest) -> Command {
 
 pub(super) fn decode(command: Command) -> ClientResponse {
     let Command { code, remark, ext, body, .. } = command;
-    ClientResponse { error_code: (code != response::SUCCESS).then_some(code), remark, fields: ext, body }
+    let is_unsupported = code == response::REQUEST_CODE_NOT_SUPPORTED;
+    ClientResponse {
+        error_code: (code != response::SUCCESS).then_some(code),
+        is_unsupported,
+        remark,
+        fields: ext,
+        body,
+    }
 }

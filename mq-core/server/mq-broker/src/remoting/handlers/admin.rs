@@ -159,7 +159,7 @@ pub(crate) fn forget_outbox(service: &Service, from: &Connection, request: &Comm
 }
 
 pub(super) fn encode_client_response(response: ClientResponse) -> ResponseResult {
-    let ClientResponse { error_code, remark, fields, body } = response;
+    let ClientResponse { error_code, remark, fields, body, .. } = response;
     let head = Response::new(error_code.unwrap_or(response::SUCCESS), remark).head;
     Ok(Command { ext: fields, body, ..head }.into())
 }

@@ -5,7 +5,6 @@ use std::io;
 
 use bytes::Bytes;
 use mq_protocol::body::{self, OutboxRowAction, OutboxRowChange};
-use mq_protocol::codes::response;
 use mq_protocol::properties::Properties;
 use serde::Serialize;
 use tracing::warn;
@@ -86,7 +85,7 @@ async fn call(relay: &Connection, body: Bytes) -> Result<(), String> {
     };
     match reply.error_code {
         None => Ok(()),
-        Some(response::REQUEST_CODE_NOT_SUPPORTED) => {
+        Some(_) if reply.is_unsupported => {
             Err("the relay is too old for this: upgrade it, or use `mq outbox` with the database's URL".to_owned())
         }
         Some(_) => {
