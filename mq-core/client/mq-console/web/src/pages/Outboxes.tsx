@@ -67,10 +67,10 @@ function KeyForm(initial: { wanted: string }) {
 function RowList({ rows }: { rows: Row[] }) {
   const t = useText();
   const name = ({ address: { seq, messageId }, keys, databaseName }: Row) => (
-    <>
+    <div className="outbox-row">
       <span className="name">{keys || messageId}</span>
       <small>{t(`row ${seq} in ${databaseName}`, `${databaseName} 第 ${seq} 行`)}</small>
-    </>
+    </div>
   );
   const buttons = (row: Row) =>
     row.address.relay ? (
