@@ -33,8 +33,9 @@ test("a group's page follows each change of rate or pause", async ({ page }) => 
   await submit(page, "Pause");
   await expect(stat(page, "Paused")).toHaveText("until it is resumed");
   await press(page, "Pause");
-  await submit(page, "Pause", { "End of the pause": "2099-01-02T03:04" });
-  await expect(stat(page, "Paused")).toHaveText("until 2099-01-02 03:04:00");
+  const day = new Date(Date.now() + 2 * 86_400_000).toISOString().slice(0, 10);
+  await submit(page, "Pause", { "End of the pause": `${day}T12:04` });
+  await expect(stat(page, "Paused")).toHaveText(`until ${day} 12:04:00`);
   await inspect(page, "console-rate");
   await press(page, "Resume");
   await expect(stat(page, "Paused")).toHaveText("no");
