@@ -29,7 +29,13 @@ export function Frame({ problems, children }: PropsWithChildren<{ problems: Reco
     for (const [name, colour] of Object.entries(colours(theme))) root.style.setProperty(`--${name}`, colour);
   }, [language, theme]);
   return (
-    <ConfigProvider theme={tokens} locale={language === "zh" ? zhCN : enUS} button={{ autoInsertSpace: false }}>
+    <ConfigProvider
+      theme={tokens}
+      locale={language === "zh" ? zhCN : enUS}
+      button={{ autoInsertSpace: false }}
+      // A button's wave keeps its width for a moment when the window shrinks, and makes the page scroll sideways.
+      wave={{ disabled: true }}
+    >
       <ProblemTitles value={problems}>{children}</ProblemTitles>
     </ConfigProvider>
   );
