@@ -45,6 +45,7 @@ fn demo_locations(StackAddresses { site, gateway, .. }: &StackAddresses) -> Stri
 location ~ ^/(demo|faults)(/|$) {{ proxy_pass http://{site}; proxy_read_timeout 10m; }}
 location = /gateway/faults {{ proxy_pass http://{gateway}/faults; }}
 location = /gateway/pending-refunds {{ proxy_pass http://{gateway}/pending-refunds; }}
+location /gateway/payments/ {{ proxy_pass http://{gateway}/payments/; }}
 location /gateway/checkout/ {{ proxy_pass http://{gateway}/checkout/; }}
 location = /openapi/demo.json {{ proxy_pass http://{site}/openapi.json; }}
 "
