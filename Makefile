@@ -1,4 +1,4 @@
-# Each target installs what it needs. CONTRIBUTING.md explains the tests, and docs/design/build.md the builds.
+# Each target installs what it needs. CONTRIBUTING.md explains the tests, and docs/internals/build.md the builds.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c

@@ -284,10 +284,10 @@ mod tests {
 
     #[test]
     fn the_page_about_the_shop_lists_these_faults() {
-        const PAGE: &str = include_str!("../../../docs/reference/shop.md");
+        const PAGE: &str = include_str!("../../../seckill-demo/docs/shop.md");
         for FaultSwitchDescription { name, happens, expected } in Fault::ALL.map(Fault::switch) {
             let line = format!("\n| `{}` | {happens} | {expected} |\n", name.name());
-            assert!(PAGE.contains(&line), "docs/reference/shop.md lacks {line}");
+            assert!(PAGE.contains(&line), "seckill-demo/docs/shop.md lacks {line}");
         }
     }
 }

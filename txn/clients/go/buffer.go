@@ -1,5 +1,5 @@
 // The messages that a consumer holds: how many more it receives, and what each worker does next. It does no IO.
-// docs/design/consumers.md explains the rules.
+// docs/internals/consumers.md explains the rules.
 
 package checkback
 

@@ -33,7 +33,7 @@ var ErrTooOld = errors.New("the message is older than the inbox's horizon")
 var ErrDatabaseUnavailable = errors.New("the database is unavailable")
 
 // ErrNotDurable reports that the database could lose the effect of an acknowledged message. It comes with [ErrDatabaseUnavailable].
-var ErrNotDurable = errors.New("it could lose commits in a power cut or a failover: see docs/reference/guarantees.md; " +
+var ErrNotDurable = errors.New("it could lose commits in a power cut or a failover: see docs/guarantees.md; " +
 	"SQLite needs PRAGMA synchronous = FULL on each connection; to accept PostgreSQL's fsync=off, as on Neon or in tests, " +
 	"run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2")
 

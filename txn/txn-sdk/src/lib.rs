@@ -97,7 +97,7 @@
 //! and handlers take their connections from your pool. The SDK opens at most four more, for checkbacks and clean-ups. It
 //! replaces connections after a timeout, and when the server becomes read-only. It
 //! rejects a database whose commits would not survive a power cut. `docs/how-to/rust/` contains recipes, and
-//! `docs/reference/guarantees.md` states the limits.
+//! `docs/guarantees.md` states the limits.
 //!
 //! On SQLite a transaction holds the one write lock from its begin to its commit: keep it short. Writers outside
 //! of the SDK wait for their `busy_timeout`. The SDK turns on WAL itself.

@@ -1,5 +1,5 @@
 //! What masters and their controller tell each other about the catalog, which holds the users, topics and groups of a
-//! cluster. `docs/design/catalog.md` has the rules.
+//! cluster. `docs/internals/catalog.md` has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

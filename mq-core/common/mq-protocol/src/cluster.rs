@@ -1,6 +1,6 @@
 //! What the brokers of one cluster tell each other: the state of each broker, and the queues of a topic's keys.
 //!
-//! These bodies are Checkback's own. `docs/design/cluster.md` has the rules.
+//! These bodies are Checkback's own. `docs/internals/cluster.md` has the rules.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -19,7 +19,7 @@ macro_rules! codes {
 }
 
 codes! {
-    /// Request codes: all of Apache RocketMQ 5.5, and our own from 7001 on. `docs/reference/protocol.md` lists those
+    /// Request codes: all of Apache RocketMQ 5.5, and our own from 7001 on. `docs/internals/protocol.md` lists those
     /// that are served.
     request {
         SEND_MESSAGE = 10,

@@ -1,4 +1,4 @@
-//! The bodies of the requests that drain and remove a broker. `docs/design/drain.md` has the rules.
+//! The bodies of the requests that drain and remove a broker. `docs/internals/drain.md` has the rules.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
 //! What the replicas of one broker, their controller and operators' tools tell each other. Only Checkback has
-//! these bodies, so they are strict JSON. `docs/design/replication.md` has the rules behind them.
+//! these bodies, so they are strict JSON. `docs/internals/replication.md` has the rules behind them.
 //!
 //! | request | to | body | response |
 //! |---|---|---|---|

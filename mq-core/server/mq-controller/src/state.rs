@@ -1,5 +1,5 @@
 //! What the controller has decided about each group, and the commands that change it (rules 1 to 3 of
-//! `docs/design/replication.md`). Every name server applies the same commands in the same order, so a command must not
+//! `docs/internals/replication.md`). Every name server applies the same commands in the same order, so a command must not
 //! depend on the clock or on who is alive.
 
 use std::collections::BTreeMap;

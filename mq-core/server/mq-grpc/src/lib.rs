@@ -1,4 +1,4 @@
-//! The broker's front end for RocketMQ 5's gRPC clients. `docs/design/grpc.md` explains its decisions.
+//! The broker's front end for RocketMQ 5's gRPC clients. `docs/internals/grpc.md` explains its decisions.
 //!
 //! It translates calls into operations of [`mq_broker::Service`], which has their rules, and keeps only what is
 //! specific to gRPC clients. A request passes through `transport/`, `router.rs`, `authentication.rs`, `messaging.rs`

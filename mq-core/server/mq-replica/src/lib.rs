@@ -3,7 +3,7 @@
 //! A [`ReplicationMaster`] sends durable bytes to each slave, and `in_sync` turns their acknowledgements into the
 //! store's committed mark. A [`ReplicationSlave`] writes these bytes to its store and acknowledges what is on its disk.
 //! Either side may be an Apache RocketMQ broker. In a [`group`] the controller chooses the master.
-//! `docs/design/replication.md` has the rules and their reasons.
+//! `docs/internals/replication.md` has the rules and their reasons.
 
 mod durable;
 pub mod group;

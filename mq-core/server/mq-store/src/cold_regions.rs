@@ -1,5 +1,5 @@
 //! Remembers which pages of the log cold readers have asked for. Decides where the kernel may read ahead, and what
-//! leaves the page cache. `docs/design/cold-reads.md` has the reasons.
+//! leaves the page cache. `docs/internals/cold-reads.md` has the reasons.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

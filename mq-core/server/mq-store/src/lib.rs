@@ -4,7 +4,7 @@
 //! high watermark ([`Store::high_watermark`], [`StoreListener::high_watermark`]) has passed its end. It is readable
 //! once the visible mark has. A slave's store takes its master's bytes with [`Store::receive`] instead.
 //!
-//! The caller's [`DispatchRules`] say what a record means for its queue entry. `docs/reference/format.md` draws the
+//! The caller's [`DispatchRules`] say what a record means for its queue entry. `docs/internals/format.md` draws the
 //! files.
 
 mod append;

@@ -1,7 +1,7 @@
 //! Archives a commit log in object storage, reads messages from there, and gives the log back for a restore.
 //!
 //! [`Archive`] belongs to a running store, and [`Backup`] reads a bucket without one. The caller's [`LogRules`]
-//! say what a control record means. `docs/design/tiering.md` has the reasons, and `docs/reference/format.md` draws
+//! say what a control record means. `docs/internals/tiering.md` has the reasons, and `docs/internals/format.md` draws
 //! the objects.
 //!
 //! Each module imports only those above it in this list. `format` and `branch` do no IO.

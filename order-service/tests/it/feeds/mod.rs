@@ -71,7 +71,7 @@ impl OrderServer {
         self.server.url(Some(DATABASE))
     }
 
-    /// Creates a user with only the rights that docs/reference/shop.md lists, and returns its URL on TCP.
+    /// Creates a user with only the rights that seckill-demo/docs/shop.md lists, and returns its URL on TCP.
     async fn create_feed_user(&self) -> String {
         let statements: &[&str] = match self.kind {
             DatabaseKind::Postgres => &[

@@ -52,7 +52,7 @@ enum Shards {
 }
 
 impl RedisConnection {
-    /// docs/reference/shop.md lists the forms of `url`.
+    /// seckill-demo/docs/shop.md lists the forms of `url`.
     pub fn new(url: &str) -> Result<RedisConnection, RedisUrlError> {
         mq_net::install_crypto_provider();
         let discovery = Arc::new(MasterDiscovery::new(RedisUrl::parse(url)?));

@@ -1,5 +1,5 @@
 // The messages that a consumer holds: how many more it receives, and what a worker does next. It does no IO, and reads no clock.
-// docs/design/consumers.md explains the rules.
+// docs/internals/consumers.md explains the rules.
 
 import type { Commit } from "./inbox.js";
 import type { Batch, Run, Task } from "./run.js";

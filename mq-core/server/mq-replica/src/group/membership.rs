@@ -1,4 +1,4 @@
-//! Decides a replica's role from the states and epochs that it receives: rules 4 to 6 of `docs/design/replication.md`.
+//! Decides a replica's role from the states and epochs that it receives: rules 4 to 6 of `docs/internals/replication.md`.
 //! Pure.
 
 use mq_protocol::group::GroupState;

@@ -1,5 +1,5 @@
 //! Decides what a group's master has committed, who joins or leaves the in-sync set, and when the master steps down:
-//! rules 10 to 13 of `docs/design/replication.md`. Pure: the caller passes the time.
+//! rules 10 to 13 of `docs/internals/replication.md`. Pure: the caller passes the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Checks `docs/reference/protocol.md`, which lists how the broker and the name server treat every request code.
+//! Checks `docs/internals/protocol.md`, which lists how the broker and the name server treat every request code.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -14,7 +14,7 @@ use mq_test_support::BlockingFrameClient;
 use mq_testkit::cluster::{Cluster, ClusterOptions};
 use mq_testkit::replica::start_controller;
 
-const PAGE: &str = include_str!("../../../../../docs/reference/protocol.md");
+const PAGE: &str = include_str!("../../../../../docs/internals/protocol.md");
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a server treats a code.
@@ -65,10 +65,10 @@ fn rows() -> Result<BTreeMap<i32, RequestCodeRow>> {
             "broker, name server" => (CodeSupport::Handled, CodeSupport::Handled),
             "controller" => (CodeSupport::Unsupported, CodeSupport::Controller),
             "none" => (CodeSupport::Unsupported, CodeSupport::Unsupported),
-            _ => bail!("docs/reference/protocol.md, code {code}: unknown server {served_by:?}"),
+            _ => bail!("docs/internals/protocol.md, code {code}: unknown server {served_by:?}"),
         };
         let row = RequestCodeRow { name: name.into(), broker, name_server };
-        ensure!(rows.insert(code, row).is_none(), "docs/reference/protocol.md has code {code} twice");
+        ensure!(rows.insert(code, row).is_none(), "docs/internals/protocol.md has code {code} twice");
     }
     Ok(rows)
 }
@@ -111,7 +111,7 @@ async fn every_request_code_is_served_as_the_page_says() -> Result<()> {
         Ok((requests, wrong))
     })
     .await??;
-    assert!(wrong.is_empty(), "docs/reference/protocol.md is wrong:\n{wrong}");
-    println!("request codes: {} of {requests} responses match docs/reference/protocol.md", requests);
+    assert!(wrong.is_empty(), "docs/internals/protocol.md is wrong:\n{wrong}");
+    println!("request codes: {} of {requests} responses match docs/internals/protocol.md", requests);
     cluster.stop().await
 }

@@ -38,7 +38,7 @@ async fn until_reply_has(server: &RedisServer, line: &str, text: &str) {
 /// Runs the line of the reference page that creates this user, so that the user has exactly the documented rights.
 async fn create_documented_user(server: &RedisServer, user: &str) {
     let start = format!("ACL SETUSER {user} ");
-    let page = include_str!("../../../../../docs/reference/shop.md");
+    let page = include_str!("../../../../../seckill-demo/docs/shop.md");
     command(server, page.lines().find(|line| line.starts_with(&start)).unwrap()).await;
 }
 

@@ -1,4 +1,4 @@
-"""Starts and stops the parts of a consumer, and keeps it a member of its group. See docs/design/consumers.md."""
+"""Starts and stops the parts of a consumer, and keeps it a member of its group. See docs/internals/consumers.md."""
 
 import asyncio
 import logging

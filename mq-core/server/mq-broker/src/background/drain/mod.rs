@@ -1,5 +1,5 @@
 //! Drains this broker: it moves the keys, and then the timers, to the successor. Every step starts from the cluster
-//! table, so a new master continues it. `docs/design/drain.md` has the rules.
+//! table, so a new master continues it. `docs/internals/drain.md` has the rules.
 
 mod decision;
 mod driver;

@@ -1,4 +1,4 @@
-//! Lite topics: named, ordered sequences of a parent topic's messages. `docs/design/lite-topics.md` has the design.
+//! Lite topics: named, ordered sequences of a parent topic's messages. `docs/internals/lite-topics.md` has the design.
 //!
 //! The store knows nothing of them. Every node derives their index from the parent's queues.
 

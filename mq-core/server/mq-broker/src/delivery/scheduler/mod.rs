@@ -1,4 +1,4 @@
-//! Decides which messages of one topic a group gets, and when. `docs/design/delivery.md` explains why.
+//! Decides which messages of one topic a group gets, and when. `docs/internals/delivery.md` explains why.
 //!
 //! It is pure. A decision returns [`Change`]s, which the caller journals and then applies. A start applies the same
 //! changes, so it reaches the same state. This file has the state, `admission.rs` takes new messages, and

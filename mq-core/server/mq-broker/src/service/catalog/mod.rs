@@ -1,5 +1,5 @@
 //! Keeps a master's users, topics and groups in step with the controller's catalog, and writes changes to it
-//! (`docs/design/catalog.md`). `definitions.rs` translates between entries and tables.
+//! (`docs/internals/catalog.md`). `definitions.rs` translates between entries and tables.
 //!
 //! A catch-up or a write is one job on the blocking pool, with its requests to the controller. So a caller that gives
 //! up cannot release the lock while entries are still being applied.

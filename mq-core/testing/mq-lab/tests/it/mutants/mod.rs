@@ -63,12 +63,12 @@ fn mutated_files() -> BTreeMap<String, String> {
 #[test]
 fn every_mutant_applies_to_the_sources_and_is_documented() {
     drop(mutated_files());
-    let page = fs::read_to_string(workspace().join("docs/design/proof.md")).unwrap();
+    let page = fs::read_to_string(workspace().join("docs/internals/proof.md")).unwrap();
     for Mutant { name, test, .. } in mutants() {
         let (_, test) = test.rsplit_once("::").unwrap();
         let is_row =
             |line: &str| line.starts_with(&format!("| `{name}` | ")) && line.ends_with(&format!(" `{test}` |"));
-        assert!(page.lines().any(is_row), "docs/design/proof.md does not say that {name} is caught by {test}");
+        assert!(page.lines().any(is_row), "docs/internals/proof.md does not say that {name} is caught by {test}");
     }
 }
 

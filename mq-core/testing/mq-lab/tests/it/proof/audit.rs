@@ -1,5 +1,5 @@
 //! Checks the invariants T1 to T6 of transactions, and that of the consumer's effect (C), after every step.
-//! `docs/design/proof.md` defines them.
+//! `docs/internals/proof.md` defines them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

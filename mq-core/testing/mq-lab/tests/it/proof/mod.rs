@@ -1,5 +1,5 @@
 //! The proof: every single fault and every pair of crashes at the 29 points of a transaction, on the real coordinator and
-//! store, the real SDK and the real inbox (docs/design/proof.md). Two runs of a plan are equal.
+//! store, the real SDK and the real inbox (docs/internals/proof.md). Two runs of a plan are equal.
 //!
 //! `PROOF=HalfSent:CrashAfter:0,7 cargo test --test it -- proof::simulation::the_plan` replays
 //! one plan.

@@ -40,7 +40,7 @@ pub(super) fn is_active(mutant: &str) -> bool {
 }
 
 fn page() -> String {
-    std::fs::read_to_string(workspace().join("docs/design/proof.md")).unwrap()
+    std::fs::read_to_string(workspace().join("docs/internals/proof.md")).unwrap()
 }
 
 impl Mutant {
@@ -116,7 +116,7 @@ fn assert_all_caught(program: &Path, mutants: &[&Mutant]) {
         }
         let (claim, _) = violation.split_once(": ").unwrap_or(("panic", ""));
         if !page.lines().any(|line| line.starts_with(&mutant.row()) && line.ends_with(&format!(" | {claim} |"))) {
-            wrong.push(format!("docs/design/proof.md does not say that {} is found by {claim}", mutant.name));
+            wrong.push(format!("docs/internals/proof.md does not say that {} is found by {claim}", mutant.name));
         }
     }
     table.sort();
@@ -129,7 +129,7 @@ fn every_mutant_is_documented() {
     let page = page();
     let rows: Vec<_> =
         page.lines().filter(|line| MUTANTS.iter().any(|mutant| line.starts_with(&mutant.row()))).collect();
-    assert_eq!(rows.len(), MUTANTS.len(), "the table of docs/design/proof.md has {rows:#?}");
+    assert_eq!(rows.len(), MUTANTS.len(), "the table of docs/internals/proof.md has {rows:#?}");
 }
 
 #[test]

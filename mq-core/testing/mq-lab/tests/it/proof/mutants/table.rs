@@ -5,7 +5,7 @@ use mq_testkit::mutation::SourceEdit;
 use super::super::points::{FaultPoint, WorkloadKind};
 
 pub(in super::super) struct Mutant {
-    /// As `PROOF_MUTANT` and the table of docs/design/proof.md name it.
+    /// As `PROOF_MUTANT` and the table of docs/internals/proof.md name it.
     pub(in super::super) name: &'static str,
     /// The workload that exposes it.
     pub(super) workload: WorkloadKind,

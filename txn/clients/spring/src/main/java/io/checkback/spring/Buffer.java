@@ -18,7 +18,7 @@ import java.util.function.Supplier;
 
 /**
  * The messages that a consumer holds: how many more it receives, and what each worker does next. It does no IO.
- * docs/design/consumers.md explains the rules.
+ * docs/internals/consumers.md explains the rules.
  */
 final class Buffer {
     /** The time in which the workers should handle the messages that wait for them. */
