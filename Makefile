@@ -236,7 +236,7 @@ dist_build := cargo build --profile dist --workspace --features $(all_databases)
 # The first word of ARGS names the benchmark. Only one of them runs MySQL, which needs `servers`.
 benchmark := $(firstword $(ARGS))
 
-bench: $(if $(filter inbox,$(benchmark)),servers) ## Measures the broker; ARGS chooses another benchmark of performance.md
+bench: $(if $(filter inbox,$(benchmark)),servers) ## Measures the broker; ARGS chooses another benchmark of docs/reference/performance.md
 	@$(require) cargo cc $(if $(filter expiry languages multi-broker orders txn,$(benchmark)),$(databases))
 	$(if $(filter apache cluster languages multi-broker orders txn,$(benchmark)),$(MAKE) -C $(bench_programs) $(benchmark))
 	$(dist_build) --bin mq --bin mq-benchmarks

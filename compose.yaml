@@ -1,4 +1,4 @@
-# `docker compose up` starts the demo at http://127.0.0.1:8080. docs/how-to/images.md describes the other compose files.
+# `docker compose up` starts the demo at http://127.0.0.1:8080. docs/operate/containers.md describes the other compose files.
 name: checkback-demo
 
 include:

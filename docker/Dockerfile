@@ -1,4 +1,4 @@
-# The images of all programs. `docker compose build` makes them; docs/how-to/images.md says more.
+# The images of all programs. `docker compose build` makes them; docs/operate/containers.md says more.
 #
 # docker/build-images replaces the stages `compiled*` with programs that are already built.
 

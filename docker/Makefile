@@ -71,6 +71,7 @@ $(target)/helm/installed: chart-test/environment.yaml
 	touch $@
 
 # Tests the Helm chart in a real Kubernetes. It needs micromamba, and takes MQ=/path/to/mq and ARGS="--keep STEP...".
+# With its one node, it covers no drain, resource limits, real load balancer, Prometheus Operator or enforced NetworkPolicy.
 test-kubernetes: $(target)/kubernetes/installed $(if $(MQ),,static)
 	@$(require) containerd runc cni-plugins curl initdb nft ip nsenter jq openssl pgrep strip
 	$(MAKE) -C .. servers

@@ -1,6 +1,16 @@
-# The shop with a user and TLS between its services and the broker; docs/how-to/images.md has the steps:
+# The shop with a user and TLS between its services and the broker. In the root of the repository, run:
 #
-#   docker compose -f docker/compose.shop.yaml -f docker/compose.secure.yaml up
+#   mq cert ca --dir docker/tls
+#   mq cert node broker 127.0.0.1 localhost --dir docker/tls
+#   sudo chown 10001 docker/tls/broker-key.pem    # the user of the image has to read it
+#   export COMPOSE_FILE=docker/compose.shop.yaml:docker/compose.secure.yaml MQ_SECRET_KEY=$(openssl rand -hex 20)
+#   docker compose up --detach --wait broker
+#   printenv MQ_SECRET_KEY | docker compose exec -T -e NAMESRV_ADDR=127.0.0.1:9876 broker mq user add shop --secret-file -
+#   docker compose exec -e NAMESRV_ADDR=127.0.0.1:9876 broker mq acl allow shop Pub,Sub,Get,Create 'Topic:*' 'Group:*'
+#   docker compose exec -e NAMESRV_ADDR=127.0.0.1:9876 broker mq acl allow shop Get 'Cluster:*'
+#   docker compose up
+#
+# Keep MQ_SECRET_KEY in docker/.env for the next start.
 
 # A service gets the CA's certificate and no key.
 x-client: &client

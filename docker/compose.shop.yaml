@@ -1,16 +1,23 @@
 # The shop as it would be deployed, with a container for each service: docker compose -f docker/compose.shop.yaml up
 #
-# It has no pages, because they kill and restart processes. compose.yaml has them.
+# It has no pages, because they kill and restart processes. compose.yaml has them. Once it is healthy, this command exercises it:
+#
+#   docker compose -f docker/compose.shop.yaml run --rm --no-deps products walk
 #
 # The secrets below are for a demo on this machine. Before anybody else can reach the shop, set SESSION_KEY, ADMIN_TOKEN,
 # GATEWAY_API_KEY, GATEWAY_WEBHOOK_SECRET, PARTNERS_SECRET, DATABASE_PASSWORD and PRESET_USERS in the environment or in docker/.env.
+# Use only letters and digits in the password, which MariaDB reads only when its volume is new. Set PROOF_DIFFICULTY=1000000, so
+# that each attempt in a flash sale costs a bot a second. Put a TLS proxy in front of port 8080, and leave the other ports closed.
+# The proxy must set X-Forwarded-For to its client's address, on which the rate limits depend.
 #
 # The services have --insecure, because a published port reaches a container from outside. All ports are published on loopback only.
 # The broker is open, too; compose.secure.yaml gives it a user and TLS.
 name: checkback
 
 # `network` owns the network of all containers, so each address means the same in all of them and on this machine. Clients on
-# this machine therefore reach the broker at the address that the name server tells them.
+# this machine therefore reach the broker at the address that the name server tells them. Your own container can join with
+# `--network container:checkback-network-1`. After a reboot, Docker may start the containers out of order
+# (https://github.com/moby/moby/issues/50326). Repeat the `up` command then.
 x-container: &container
   network_mode: service:network
   restart: unless-stopped
@@ -229,6 +236,7 @@ services:
       # It copies the tables that this service creates.
       orders: {condition: service_healthy}
 
+# Remove all three or none, because their data belongs together.
 volumes:
   broker:
   mariadb:

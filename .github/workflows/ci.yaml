@@ -43,7 +43,7 @@ jobs:
       - run: make test
       - run: cargo test
 
-  # macOS is for development only: docs/how-to/install.md.
+  # macOS is for development only: docs/operate/install.md#on-macos.
   macos:
     runs-on: macos-15
     timeout-minutes: 90

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/how-to/monitoring.md says what to do about each alert, and alerts_test.yaml has their tests.
+# Alert rules for Prometheus. docs/operate/monitoring.md says what to do about each alert, and alerts_test.yaml has their tests.
 groups:
   - name: checkback
     rules:

@@ -1,7 +1,7 @@
-# docs/how-to/kubernetes.md explains the chart, and values.schema.json checks these values.
+# docs/operate/containers.md explains the chart, and values.schema.json checks these values.
 
 # `group` is three name servers and replica groups that fail over by themselves. `single` is one name server and one broker.
-# An upgrade cannot change the mode.
+# A single broker is down during each restart. An upgrade cannot change the mode.
 mode: group
 # The number of replica groups, including removed ones. An upgrade can only raise it.
 groups: 1
@@ -23,16 +23,22 @@ log:
 
 # With `required`, two replicas of a group or two name servers never share a node, so the mode `group` needs a node for each
 # replica. `preferred` lets them share one, whose loss can then stop the group and lose messages.
+# A rolling update needs no spare node. Without one, the pods of a drained node wait until it is back. A disruption budget allows
+# one unavailable name server, and one unavailable replica of each group.
+# `helm upgrade` fails if two such pods share a node already. `helm template` cannot check that, so look at the pods first.
 antiAffinity:
   type: required
+  # With topology.kubernetes.io/zone, the pods never share a zone.
   topologyKey: kubernetes.io/hostname
 
 broker:
   # The broker names are PREFIX-a, PREFIX-b and so on. An upgrade cannot change the prefix.
+  # Releases that share a bucket or a Prometheus need different prefixes.
   namePrefix: broker
   # The size of a group. The mode `single` has one broker.
   replicas: 3
-  # The keys of broker.conf: docs/reference/settings.md.
+  # The keys of broker.conf: docs/reference/settings.md. What `mq admin broker set` or the console has changed overrides them.
+  # An upgrade can raise the retention of a group, but only that command lowers it.
   settings: {}
   storage:
     size: 50Gi
@@ -45,7 +51,7 @@ broker:
   tolerations: []
   priorityClassName: ""
 
-# The archive in object storage: docs/how-to/tiering.md. A bucket turns it on.
+# The archive in object storage: docs/operate/backups.md. A bucket turns it on. Restart the brokers after you change its Secrets.
 tier:
   bucket: ""
   # The default is AWS.
@@ -72,6 +78,8 @@ nameServer:
   priorityClassName: ""
 
 # The one address of gRPC clients. LoadBalancer or NodePort opens it to clients outside the cluster.
+# That opens the port to everybody, unless loadBalancerSourceRanges limits it. A load balancer must pass TCP through, and its name
+# belongs in security.tls.dnsNames. Brokers may see a node's address instead of the client's, so do not rely on sourceIps then.
 grpc:
   service:
     type: ClusterIP
@@ -90,10 +98,10 @@ console:
   tolerations: []
   priorityClassName: ""
 
-# One entry for each service that has an outbox or an inbox: docs/how-to/relay.md.
+# One entry for each service that has an outbox or an inbox: docs/operate/relay.md.
 relays: []
   # - name: orders
-  #   # A Secret with the URL of the service's database under `url`.
+  #   # A Secret with the URL of the service's database under `url`, without a final newline.
   #   databaseSecret: orders-database
   #   # With security, one of security.users that has Pub on the service's topics.
   #   user: shop
@@ -136,6 +144,9 @@ security:
     # The lifetime of the generated certificates. Their CA lasts ten years.
     days: 1095
     # A Secret with a node certificate in tls.crt and tls.key, and its CA in ca.crt. The chart then generates no certificate.
+    # It must be valid for servers and clients, and have the DNS names node.checkback.internal, those that gRPC clients dial,
+    # *.RELEASE-broker.NAMESPACE.svc.cluster.local and *.RELEASE-namesrv.NAMESPACE.svc.cluster.local. Use a CA that signs nothing
+    # for others, because every certificate with the first name has all rights.
     existingSecret: ""
     # With existingSecret, a Secret with the console's tls.crt and tls.key.
     existingConsoleSecret: ""
@@ -161,6 +172,7 @@ networkPolicy:
 
 # Both need the Prometheus Operator.
 monitoring:
+  # It scrapes all servers, and the relays with a job for each entry.
   podMonitor:
     enabled: false
     labels: {}

@@ -1,4 +1,5 @@
-//! Runs the commands with which an operator repairs a lost disk, as `docs/how-to/backup.md` describes them.
+//! Runs the commands with which an operator repairs a lost disk, as `docs/operate/backups.md#after-a-loss`
+//! describes them.
 
 use std::process::Output;
 

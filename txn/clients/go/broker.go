@@ -33,6 +33,7 @@ type Broker struct {
 }
 
 // Secret is a string that fmt, log/slog and encoding/json show as "***".
+// The exception is a [Broker] in an unexported field of your struct, whose secret fmt prints.
 type Secret string
 
 const maskedSecret = "***"

@@ -5,6 +5,6 @@
 // A [Publisher] inserts a row into the outbox table in the caller's transaction, on PostgreSQL, MySQL, MariaDB or SQLite.
 // The relay (mq relay) moves the committed rows to the broker, so it must run on the same database.
 //
-// An [Inbox] records each message in the transaction of its handler, on PostgreSQL, MySQL or MariaDB. A [Consumer] feeds
+// An [Inbox] records each message in the transaction of its handler, on the same databases. A [Consumer] feeds
 // an inbox from a topic. An [AtLeastOnceConsumer] runs a handler without a database.
 package checkback

@@ -33,7 +33,8 @@ var ErrTooOld = errors.New("the message is older than the inbox's horizon")
 var ErrDatabaseUnavailable = errors.New("the database is unavailable")
 
 // ErrNotDurable reports that the database could lose the effect of an acknowledged message. It comes with [ErrDatabaseUnavailable].
-var ErrNotDurable = errors.New("it could lose commits in a power cut or a failover: see docs/guarantees.md; " +
+var ErrNotDurable = errors.New("it could lose commits in a power cut or a failover: " +
+	"see docs/reference/limits.md#what-a-database-must-provide; " +
 	"SQLite needs PRAGMA synchronous = FULL on each connection; to accept PostgreSQL's fsync=off, as on Neon or in tests, " +
 	"run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2")
 
@@ -91,6 +92,8 @@ func (d Delivery) forHandler() Delivery {
 
 // Handler makes the changes for a message in tx. An error or a panic rolls the changes back. The delivery fails if the
 // handler ends tx itself. Pass ctx to each statement: it has the timeout and the message's OpenTelemetry trace.
+// Except on PostgreSQL, the inbox cannot prevent a handler's own Commit, so a part of the effect may remain. On SQLite,
+// so does what a handler writes after a ROLLBACK of its own.
 // A consumer retries the message after an error, unless [RetryAfter] or [Permanent] says otherwise.
 type Handler[T any] func(ctx context.Context, tx T, delivery Delivery) error
 

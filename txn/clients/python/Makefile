@@ -14,7 +14,7 @@ protoc := $(python) -m grpc_tools.protoc --include_imports \
 # One test imports the official client, which writes its log below HOME. Without bytecode, each start would take seconds.
 environment := PYTHONDONTWRITEBYTECODE= HOME=$(output) PYTHONPATH=$(CURDIR)/src PYTHONPYCACHEPREFIX=$(output)/bytecode
 
-# The oldest releases that the how-to page names, and the newest ones. All other packages keep the driver's pins.
+# The oldest releases that docs/develop/python.md names, and the newest ones. All other packages keep the driver's pins.
 python_oldest := 3.10
 python_newest := 3.13
 packages_oldest := Django==5.2 SQLAlchemy==2.0.43 'psycopg[binary,pool]==3.2.1' pydantic==2.7.0

@@ -21,6 +21,16 @@ impl ConfiguredDatabase {
     /// Takes a URL with the scheme `postgres`, `mysql`, `sqlite` or `jdbc`, and the schema of the tables if it is not the URL's
     /// default. Call it inside a runtime of tokio.
     ///
+    /// A `+` in an option is a plus, as for `psql`, but a space in the URLs of JDBC and SQLAlchemy.
+    ///
+    /// On PostgreSQL, `search_path`, Prisma's `schema`, `currentSchema` and `options=-c search_path=…` select schemas,
+    /// and `schema` must be one of them. On MySQL and MariaDB, `schema` replaces the URL's database.
+    ///
+    /// `sslmode=require`, PostgreSQL's `ssl=true`, `ssl-mode=required`, `tls=skip-verify` and `useSSL=true` encrypt
+    /// without verification. `sslrootcert=system`, and MySQL's `tls=true` and `ssl=true`, verify a public certificate.
+    /// In a JDBC URL, `ssl` and `useSSL` mean what they mean to that driver. `PGSSLMODE`, `PGSSLROOTCERT` and
+    /// `~/.postgresql/root.crt` apply where the URL is silent.
+    ///
     /// # Errors
     ///
     /// Fails if the URL is malformed, has an option that the driver cannot obey, contradicts the schema, or needs a driver that is not
@@ -98,7 +108,10 @@ impl DatabaseSection {
     }
 }
 
-/// Reads the TOML file that `docs/how-to/relay.md` describes. `create_tables` applies to all its databases.
+/// Reads the TOML file that `docs/operate/relay.md` describes. `create_tables` applies to all its databases.
+///
+/// An entry needs `url` or `url_env`. `name` labels it in the log, the metrics and `--name`. `schema`, `groups` and
+/// `consumer_groups` replace the flags `--schema`, `--group` and `--consumer-groups`, and have the same defaults.
 ///
 /// # Errors
 ///

@@ -1,5 +1,5 @@
-//! Do not copy this. It is the tutorial's service with one of three mistakes, which only a crash reveals. The variable `MISTAKE`
-//! chooses one, and `mq crash-test` finds each.
+//! Do not copy this. It is the first Rust program with one of three mistakes, which only a crash reveals.
+//! The variable `MISTAKE` chooses one, and `mq crash-test` finds each.
 #![allow(clippy::disallowed_types, reason = "a user's service opens its own sockets")]
 use std::{env::var, fs::File, io::Write};
 

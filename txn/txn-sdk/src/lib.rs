@@ -68,7 +68,9 @@
 //! * Checkback's broker keeps a message until each group that reads its topic has finished it, unless an operator chooses
 //!   otherwise. Apache's broker deletes it after `fileReservedTime`, 72 hours by default, even if it is unread.
 //! * If a background task of the SDK panics, its producer or consumer stops, and returns a [`TaskPanicError`] from then on.
-//!   The SDK never exits the process. A panic in a handler only fails its delivery.
+//!   The SDK never exits the process. A panic in a handler only fails its delivery. One in a checkback, or while a
+//!   verdict is sent, leaves that message to the next checkback. Brokers treat a stopped producer or consumer like a
+//!   crashed process, so other instances get its checkbacks and messages.
 //!
 //! # How
 //!
@@ -96,8 +98,8 @@
 //! PostgreSQL (`postgres`), through a pool of sqlx 0.9, or with the feature `sea-orm` through sea-orm 2. Transactions
 //! and handlers take their connections from your pool. The SDK opens at most four more, for checkbacks and clean-ups. It
 //! replaces connections after a timeout, and when the server becomes read-only. It
-//! rejects a database whose commits would not survive a power cut. `docs/how-to/rust/` contains recipes, and
-//! `docs/guarantees.md` states the limits.
+//! rejects a database whose commits would not survive a power cut. `docs/develop/` contains the guides, and
+//! `docs/reference/limits.md` states the limits.
 //!
 //! On SQLite a transaction holds the one write lock from its begin to its commit: keep it short. Writers outside
 //! of the SDK wait for their `busy_timeout`. The SDK turns on WAL itself.

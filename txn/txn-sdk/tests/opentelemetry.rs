@@ -1,5 +1,4 @@
-//! The feature `opentelemetry`, and its recipe in docs/how-to/rust/monitor.md. This is a program of its own, because it sets the
-//! global subscriber.
+//! The feature `opentelemetry`. This is a program of its own, because it sets the global subscriber.
 
 use std::sync::Arc;
 

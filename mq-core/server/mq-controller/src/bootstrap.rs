@@ -26,7 +26,8 @@ enum StoreState {
 pub(crate) enum BootstrapError {
     #[error(
         "a running replica has data, so the controller has lost or deleted this group; to keep the data, see \
-         docs/how-to/cluster/lost-disks.md, or else start every replica with an empty directory"
+         docs/operate/repairs.md#most-name-servers-have-lost-their-disks, or else start every replica with an empty \
+         directory"
     )]
     HasData,
     #[error("a replica is still opening its store; try again")]

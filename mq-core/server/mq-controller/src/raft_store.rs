@@ -183,15 +183,13 @@ struct FormatField {
 fn parse(bytes: &[u8]) -> io::Result<RaftStoreContents> {
     let wrong = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     let damaged = |error: serde_json::Error| {
-        wrong(format!(
-            "the file is damaged ({error}); see \"A name server has lost its disk\" in docs/how-to/cluster/lost-disks.md"
-        ))
+        wrong(format!("the file is damaged ({error}); see docs/operate/repairs.md#a-name-server-has-lost-its-disk"))
     };
     let FormatField { format } = serde_json::from_slice(bytes).map_err(damaged)?;
     if format > FORMAT {
         return Err(wrong(format!(
             "the file has format {format}, and this release reads formats up to {FORMAT}; nothing was changed: start the \
-             newer release that wrote it, or see \"Downgrade\" in docs/how-to/upgrade.md"
+             newer release that wrote it, or see docs/operate/upgrading.md#downgrade"
         )));
     }
     serde_json::from_slice(bytes).map_err(damaged)

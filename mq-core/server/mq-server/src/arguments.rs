@@ -98,6 +98,10 @@ pub(crate) enum Command {
     /// Reorders and repeats the messages of a service, fires its timers early, kills it, and checks its data each time.
     CrashTest(CrashTestOptions),
     /// Serves the management console for a running cluster, ours or Apache RocketMQ's. `mq up` has one of its own.
+    ///
+    /// A login needs Checkback's brokers, and the overview needs Get on the cluster. The charts cover the last hour,
+    /// and an export of dead letters has the first 64 KiB of each body. Without users, only this machine may make
+    /// changes. Visitors through a local proxy count as local, unless it adds X-Forwarded-For.
     Console(ConsoleArguments),
     /// Exits with 0 if a broker or a name server is alive or ready, and with 1 otherwise.
     Probe(ProbeOptions),
@@ -197,11 +201,12 @@ mod tests {
         let mut pairs = BTreeMap::new();
         for line in PAGE.lines() {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-            let [_, theirs, ours, _, _] = cells[..] else { continue };
+            let [_, theirs, ours, _] = cells[..] else { continue };
             if let Some(ours) = ours.strip_prefix('`').and_then(|ours| ours.strip_suffix('`')) {
-                assert!(!find_command(ours).expect(ours).has_subcommands(), "{ours}: a verb is missing");
+                let call = if ours.starts_with("mq ") { ours.to_owned() } else { format!("mq admin {ours}") };
+                assert!(!find_command(&call).expect(ours).has_subcommands(), "{ours}: a verb is missing");
             }
-            pairs.insert(theirs, ours);
+            pairs.extend(theirs.split(", ").map(|name| (name, ours)));
         }
         let missing: Vec<&str> = MQADMIN.split_whitespace().filter(|theirs| !pairs.contains_key(theirs)).collect();
         assert_eq!(missing, Vec::<&str>::new());
@@ -214,11 +219,11 @@ mod tests {
         let mut tutorial = Vec::new();
         let mut errors = Vec::new();
         // The changelog keeps the commands of earlier releases.
-        for path in mq_test_support::markdown_pages().iter().filter(|path| !path.ends_with("changelog.md")) {
+        for path in mq_test_support::markdown_pages().iter().filter(|path| !path.ends_with("CHANGELOG.md")) {
             let calls = calls_in(&std::fs::read_to_string(path).expect("a page"));
             errors
                 .extend(calls.iter().filter_map(|call| Some(format!("{}: {}", path.display(), command_error(call)?))));
-            if path.ends_with("tutorial.md") {
+            if path.ends_with("docs/develop/rust.md") {
                 tutorial = calls;
             }
         }

@@ -1,5 +1,5 @@
 //! Rejects directories that this release cannot continue: those in a newer format, and those in which Apache RocketMQ
-//! keeps data that this store would ignore. `docs/how-to/upgrade.md` has the policy.
+//! keeps data that this store would ignore. `docs/operate/upgrading.md#the-policy` has the policy.
 
 use std::io;
 
@@ -15,9 +15,9 @@ pub const FORMAT: u32 = 2;
 const FORMAT_PATH: &str = "checkback/format";
 const MAX_FORMAT_FILE_BYTES: u64 = 16;
 
-const QUEUES: &str = "consume queues in RocksDB cannot be read; see docs/how-to/migrate.md";
-const TABLES: &str = "topics, groups and offsets in RocksDB cannot be read; see docs/how-to/migrate.md";
-const USERS: &str = "users and access lists in RocksDB cannot be read; see docs/how-to/migrate.md";
+const QUEUES: &str = "consume queues in RocksDB cannot be read; see docs/operate/apache.md#what-moves";
+const TABLES: &str = "topics, groups and offsets in RocksDB cannot be read; see docs/operate/apache.md#what-moves";
+const USERS: &str = "users and access lists in RocksDB cannot be read; see docs/operate/apache.md#what-moves";
 /// Apache's databases. It creates some although their feature is off, so only one with data is rejected.
 const ROCKSDB_DIRECTORIES: [(&str, &str); 10] = [
     ("consumequeue_rocksdb", QUEUES),
@@ -28,8 +28,8 @@ const ROCKSDB_DIRECTORIES: [(&str, &str); 10] = [
     ("config/rdb", TABLES),
     ("config/users", USERS),
     ("config/acls", USERS),
-    ("rocksdbstore", "timers, transactions and keys in RocksDB cannot be read; see docs/how-to/migrate.md"),
-    ("kvStore", "popped messages in RocksDB cannot be read; see docs/how-to/migrate.md"),
+    ("rocksdbstore", "timers, transactions and keys in RocksDB cannot be read; see docs/operate/apache.md#what-moves"),
+    ("kvStore", "popped messages in RocksDB cannot be read; see docs/operate/apache.md#what-moves"),
 ];
 
 /// Fails if this release cannot continue the directory. Changes nothing, and needs no lock.
@@ -44,7 +44,7 @@ pub fn check_compatibility(backend: &dyn Backend) -> Result<(), OpenError> {
     }
     let list = |directory: &str| backend.list(directory).at_path(backend, directory);
     if let Some(entry) = list("")?.iter().find(|entry| entry.name.starts_with("dledger-")) {
-        return unsupported(&entry.name, "a DLedger log cannot be continued; see docs/how-to/migrate.md");
+        return unsupported(&entry.name, "a DLedger log cannot be continued; see docs/operate/apache.md#what-moves");
     }
     // Even an empty database here is rejected, because the queue files would be written into its directory.
     if list(queue::DIRECTORY)?.iter().any(|entry| entry.name == "CURRENT") {

@@ -92,7 +92,7 @@ pub enum OpenError {
     Uncommitted(#[from] ReplicaAppendError),
     #[error(
         "{path}: the store has format {found}, and this release reads formats up to {known}; nothing was changed: start the \
-         newer release that wrote it, or see \"Downgrade\" in docs/how-to/upgrade.md",
+         newer release that wrote it, or see docs/operate/upgrading.md#downgrade",
         known = crate::compatibility::FORMAT
     )]
     NewerFormat { path: String, found: u32 },

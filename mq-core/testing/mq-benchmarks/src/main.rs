@@ -42,7 +42,7 @@ enum Benchmark {
     Orders(orders::OrdersBenchOptions),
     /// Measures the sends and the failover of three replicas, beside Apache's.
     Cluster(cluster::ClusterBenchOptions),
-    /// Measures several brokers: their CPU time, forwarding, an add and a drain, and the inputs of the capacity page.
+    /// Measures several brokers: their CPU time, forwarding, an add and a drain, and the capacity of one replica group.
     MultiBroker(multi_broker::MultiBrokerBenchOptions),
 }
 

@@ -1,5 +1,5 @@
 //! Destroys all disks of the shop's replica group, and brings it back from a real S3 server with the code blocks of
-//! `docs/how-to/backup.md`. Only the directories and the values of the variables differ from the page.
+//! `docs/operate/backups.md`. Only the directories and the values of the variables differ from the page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ use shop_platform::http::http_client;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-const PAGE: &str = include_str!("../../../../docs/how-to/backup.md");
+const PAGE: &str = include_str!("../../../../docs/operate/backups.md");
 /// The parts of the shop that talk to brokers.
 const CLIENTS: [&str; 7] = ["orders", "red-packets", "flash-sale", "points", "logistics", "notifications", "analytics"];
 /// One transaction publishes each of these on an order's way from its placement to its shipment.

@@ -1,4 +1,4 @@
-# Tests the ways to install Checkback, and what docs/how-to/upgrade.md promises to the users of each release in `versions`.
+# Tests the ways to install Checkback, and what docs/operate/upgrading.md promises to the users of each release in `versions`.
 # `make test-releases` in the repository's root runs it. It needs the whole history of the repository.
 #
 #   target              programs        libraries                        mq

@@ -3,7 +3,7 @@ package shop;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 
-/** The existing service to which docs/how-to/spring.md adds its first class. */
+/** The existing service to which docs/develop/spring.md adds its first class. */
 @SpringBootApplication
 public class Shop {
     public static void main(String[] arguments) {

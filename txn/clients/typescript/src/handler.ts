@@ -8,7 +8,11 @@ export const GRACE_MS = 10_000;
 export const MAX_ABANDONED_CALLS = 64;
 
 export interface Context<Tx> {
-  /** The transaction for the handler's writes. The consumer commits it. */
+  /**
+   * The transaction for the handler's writes. The consumer commits it. With pg, mysql2, better-sqlite3 and Drizzle, it
+   * throws once the handler has ended. What the handler has made from it earlier, such as a prepared statement or a
+   * query of Drizzle, still runs, outside the transaction.
+   */
   readonly tx: Tx;
   /** It aborts at the handler's timeout. */
   readonly signal: AbortSignal;

@@ -31,7 +31,8 @@ const NO_STANDBY =
   "no synchronous standby has confirmed the commit: start the standby, and on PostgreSQL grant pg_read_all_stats to this role";
 const NO_SCHEMA = `checkback_inbox is missing: ${MIGRATION_ADVICE}. If several schemas have it, set the search_path in the connection's options or on its role`;
 const NOT_DURABLE =
-  "it could lose commits in a power cut or a failover: see docs/guarantees.md; SQLite needs PRAGMA synchronous = FULL; " +
+  "it could lose commits in a power cut or a failover: " +
+  "see docs/reference/limits.md#what-a-database-must-provide; SQLite needs PRAGMA synchronous = FULL; " +
   "to accept PostgreSQL's fsync=off, as on Neon or in tests, run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2";
 
 /** The inbox cannot commit or confirm its row, which is no fault of the message. */

@@ -22,7 +22,10 @@ export interface Options {
   group: string;
   /** The most handlers that run at once, for all topics together. The default is 4. */
   concurrency?: number | undefined;
-  /** A run of a handler that takes longer fails, and never commits. The default is one minute. */
+  /**
+   * A run of a handler that takes longer fails, and never commits. The default is one minute. Ten seconds later the run
+   * is abandoned, and loses its connection. While 64 abandoned runs continue, the consumer waits for any further one.
+   */
   timeoutMs?: number | undefined;
   /** The default is the database's. After a deadlock or a serialization failure, the handler runs again at once. */
   isolation?: Isolation | undefined;

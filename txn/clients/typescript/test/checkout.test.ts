@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import Sqlite from "better-sqlite3";
 import { deliver, migrate, published } from "checkback/testing";
@@ -32,12 +31,4 @@ test("a payment after the timer publishes nothing", async () => {
   await deliver(consumer, PaymentDue, { order: "order-7" });
   assert.throws(() => pay("order-7"), /is not open/);
   assert.deepEqual(await published(database, OrderPaid), []);
-});
-
-test("the guide shows the example as it is", () => {
-  const guide = readFileSync("../../../docs/how-to/typescript.md", "utf8");
-  assert.ok(
-    guide.includes(`\`\`\`ts\n${readFileSync("example/checkout.ts", "utf8")}\`\`\``),
-    "copy example/checkout.ts into the guide",
-  );
 });

@@ -73,7 +73,7 @@ mod smoke {
         let server = start_server().await;
         let owner = connect(&server, "migrator");
         execute(&owner, &run("outbox", &["schema", "postgres"]).await.stdout).await;
-        let page = std::fs::read_to_string(workspace().join("docs/how-to/migrations.md")).unwrap();
+        let page = std::fs::read_to_string(workspace().join("docs/develop/migrations.md")).unwrap();
         execute(&owner, page.rsplit("```sql").next().unwrap().split("```").next().unwrap()).await;
 
         let call = "SELECT request_export(7)";

@@ -56,7 +56,11 @@ async fn printed_insert_is_published_from_a_new_sqlite_file() {
     let mut mq = mq_up(directory.path(), &url);
     mq.start().unwrap();
     let insert = printed_insert(&mq);
-    for readme in [include_str!("../../../../README.md"), include_str!("../../../../README.zh-CN.md")] {
+    for readme in [
+        include_str!("../../../../README.md"),
+        include_str!("../../../../README.zh-CN.md"),
+        include_str!("../../../../docs/README.md"),
+    ] {
         assert!(readme.contains(&insert), "a README lacks {insert}");
     }
     execute(&SqlitePool::connect(&url).await.unwrap(), &insert).await;

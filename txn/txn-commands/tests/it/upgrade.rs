@@ -65,7 +65,7 @@ impl TestDatabase {
         database
     }
 
-    /// Runs the migrations after `version`, as `docs/how-to/migrations.md` says.
+    /// Runs the migrations after `version`, as `docs/develop/migrations.md#upgrade-the-tables` says.
     async fn migrate_from(&self, version: usize) {
         for next in (version + 1)..=migrations::ALL.len() {
             let printed = run("outbox", &["schema", self.engine.dialect(), "--version", &next.to_string()]).await;

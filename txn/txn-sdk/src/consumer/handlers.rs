@@ -23,7 +23,8 @@ pub type HandlerResult = anyhow::Result<()>;
 pub struct Msg<T> {
     /// The deserialized body.
     pub body: T,
-    /// The received message, with its keys, tag, properties and retry count.
+    /// The received message, with its keys, tag, properties and retry count. The property `__SHARDINGKEY` has its
+    /// order key.
     pub message: ReceivedMessage,
 }
 

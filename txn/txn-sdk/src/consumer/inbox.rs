@@ -144,6 +144,9 @@ impl<D: Database> Inbox<D> {
 
     /// Sets the isolation level of the handlers' transactions. The default is that of the pool's connections. SQLite is always
     /// serializable. At every level, a transaction runs again up to 20 times after a serialization failure or a deadlock.
+    ///
+    /// The inbox finds the database's code among the sources of the handler's error. sea-orm's `TransactionError<E>`
+    /// hides that code unless `E` is `DbErr` or `anyhow::Error`.
     #[must_use]
     pub fn isolation(mut self, level: IsolationLevel) -> Self {
         for pool in self.shards.iter_mut().filter_map(|shard| shard.pool.as_mut()) {

@@ -60,8 +60,8 @@ pub enum DatabaseError {
     /// New rows of the outbox get lower numbers than older ones, for example after a move with logical replication.
     #[error(
         "the sequence of checkback_outbox is behind its rows, so new rows would overtake older ones of their order keys: \
-         renumber the new rows, raise the sequence with setval, and delete the row of the group checkback_trial. The page \
-         \"Move or upgrade a database\" has these statements"
+         renumber the new rows, raise the sequence with setval, and delete the row of the group checkback_trial. \
+         docs/operate/relay.md#move-or-upgrade-a-database has these statements"
     )]
     SequenceBehind,
     /// A savepoint was neither committed nor rolled back nor dropped before the commit.

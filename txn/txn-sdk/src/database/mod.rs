@@ -49,7 +49,15 @@ pub(crate) use self::user_transaction::{CallerTransaction, UserTransaction};
 /// follow certain rules.
 ///
 /// Transactions and handlers take their connections from this pool. Beside it the SDK opens at most four, which all producers
-/// and consumers of the pool share.
+/// and consumers of the pool share. They have the pool's options and its `after_connect`, but no other hook.
+///
+/// Each statement of the SDK has a timeout: 10 s for BEGIN and ROLLBACK, 30 s for COMMIT, and about a minute for one that
+/// may wait for your locks. After it, the SDK closes that connection and your pool's idle ones, so that new ones reach
+/// the right server. It does the same when the server becomes read-only. Your own statements have no timeout, and
+/// neither has the ping with which sqlx takes a connection back.
+///
+/// Any isolation level works. On PostgreSQL above READ COMMITTED, repeat a transaction that fails with SQLSTATE 40001.
+/// MySQL's default `caching_sha2_password` needs TLS, a Unix socket, or sqlx's feature `mysql-rsa`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a database that txn-sdk can tie messages to",
     label = "neither a pool of sqlx 0.9 nor a connection of sea-orm 2, or its feature of txn-sdk is off",

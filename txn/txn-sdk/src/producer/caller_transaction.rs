@@ -16,7 +16,7 @@ use crate::tables::{self, writes::SdkWrites};
 impl<D: Database> TxnProducer<D> {
     /// Publishes `messages` if and only if your own transaction commits. `tx` is `&mut` a transaction of sqlx or its
     /// connection, or `&` a transaction of sea-orm, on the producer's database. With several shards, one more query finds
-    /// the shard of `tx`.
+    /// the shard of `tx`. That query is a read, so on SQLite write first, or begin with `BEGIN IMMEDIATE`.
     ///
     /// This waits until a broker has stored the half messages, and then inserts their marker. With the
     /// [outbox](crate::TxnProducerBuilder::outbox) it only inserts the message. The messages share the fate of that

@@ -1,14 +1,15 @@
-//! `mq crash-test` on the tutorial's service, with the commands that the tutorial shows, and on services with mistakes.
+//! `mq crash-test` on the manual's first program, with the commands that the guide shows, and on services with mistakes.
 
 use std::{fs, os::unix::fs::symlink, process::Command};
 
 use mq_testkit::process::{example_binary, free_ports, mq_binary, workspace};
 use tempfile::TempDir;
 
+const GUIDE: &str = "docs/develop/testing.md";
 /// The check of the mistake `call-without-key`: the provider has sent at most one text.
 const AT_MOST_ONE_TEXT: &str = "test \"$(cat texts.log | wc -l)\" -le 1";
 
-/// A directory like the tutorial's package, whose `target/debug/shop` is an example.
+/// A directory like the first program's package, whose `target/debug/shop` is an example.
 struct ShopPackage {
     directory: TempDir,
     listen: String,
@@ -26,10 +27,10 @@ impl ShopPackage {
         Self { directory, listen: format!("127.0.0.1:{port}"), mistake }
     }
 
-    /// Returns the tutorial's commands of the crash test, without the build.
-    fn tutorial_commands(&self) -> String {
-        let tutorial = read("docs/tutorial.md");
-        let block = tutorial.split("```").find(|block| block.contains("\nmq crash-test ")).unwrap();
+    /// Returns the guide's commands of the crash test, without the build.
+    fn guide_commands(&self) -> String {
+        let guide = read(GUIDE);
+        let block = guide.split("```").find(|block| block.contains("\nmq crash-test ")).unwrap();
         let (_, commands) = block.split_once("txn-sdk/failpoints\n").unwrap();
         commands.replace("localhost:8080", &self.listen)
     }
@@ -59,7 +60,7 @@ mod smoke {
     #[ignore = "slow"]
     fn service_of_the_tutorial_passes_after_each_crash() {
         let shop = ShopPackage::new("axum_sqlx", "");
-        let (code, output) = shop.run(&shop.tutorial_commands());
+        let (code, output) = shop.run(&shop.guide_commands());
         assert_eq!(code, Some(0), "{output}");
         let last_points: Vec<_> = rounds(&output, "ok").iter().filter_map(|at| at.split(',').next_back()).collect();
         for point in
@@ -67,7 +68,7 @@ mod smoke {
         {
             assert!(last_points.contains(&point), "no crash at {point}:\n{output}");
         }
-        let guide = read("docs/how-to/crash-test.md");
+        let guide = read(GUIDE);
         for point in last_points.iter().filter_map(|point| point.split(':').next()) {
             assert!(guide.contains(&format!("`{point}`")), "the guide does not explain {point}");
         }
@@ -76,7 +77,7 @@ mod smoke {
     /// A point such as `txn-commit-sent` aborts a moment after its request, so a fast machine may show the mistake there already.
     fn assert_is_found(mistake: &'static str, points: &[&str]) -> (ShopPackage, String) {
         let shop = ShopPackage::new("mistakes", mistake);
-        let (code, output) = shop.run(&shop.tutorial_commands());
+        let (code, output) = shop.run(&shop.guide_commands());
         assert_eq!(code, Some(1), "{output}");
         assert!(matches!(rounds(&output, "FAILED")[..], [point] if points.contains(&point)), "{output}");
         let (_, report) = output.split_once(": FAILED\n").unwrap();
@@ -105,7 +106,7 @@ mod smoke {
     fn partner_call_without_a_key_fails() {
         let shop = ShopPackage::new("mistakes", "call-without-key");
         let commands = shop
-            .tutorial_commands()
+            .guide_commands()
             .replace("\nEND\n", &format!(" && {AT_MOST_ONE_TEXT}\nEND\n"))
             .replace("rm -f", "rm -f texts.log")
             .replace("mq crash-test", "mq crash-test --at inbox-after-effect");

@@ -287,7 +287,7 @@ impl ScratchDatabase {
         Self { engine, url, ours, _directory: None }
     }
 
-    /// Creates a user with only the rights that docs/how-to/migrations.md lists, and connects to this database as that user.
+    /// Creates a user with only the rights that docs/develop/migrations.md lists, and connects to this database as that user.
     pub(crate) async fn as_user_without_create(&self) -> Self {
         const RIGHTS: &str = "SELECT, INSERT, UPDATE, DELETE";
         let user = format!("user_{:016x}", rand::random::<u64>());

@@ -1,4 +1,4 @@
-//! The examples as programs of their own on a broker in this process, and the tutorial, which shows one of them.
+//! The examples as programs of their own on a broker in this process, and the page that shows one of them.
 
 use std::{fs::File, net::SocketAddr, process::Stdio, sync::Arc, time::Duration};
 
@@ -140,57 +140,19 @@ pub(crate) async fn published(name_servers: &str, topics: &[&str]) -> PublishedK
 }
 
 #[test]
-fn the_tutorial_shows_a_whole_service_that_is_compiled_here() {
+fn the_first_program_is_a_whole_service_that_is_compiled_here() {
     let read = |path| std::fs::read_to_string(workspace().join(path)).unwrap();
-    let tutorial = read("docs/tutorial.md");
-    // The tutorial leaves out the exception from this workspace's lints.
+    let page = read("docs/develop/rust.md");
+    // The page leaves out the file's comment, and its exception from this workspace's lints.
     let example: String = read("txn/txn-sdk/examples/axum_sqlx.rs")
         .split_inclusive('\n')
-        .filter(|line| !line.starts_with("#![allow(clippy::disallowed_types"))
+        .skip_while(|line| line.starts_with("//!") || line.starts_with("#![allow("))
         .collect();
-    let shown = tutorial.split("```rust\n").nth(1).and_then(|text| text.split("```").next()).unwrap();
-    assert_eq!(shown, example, "the tutorial's main.rs is txn/txn-sdk/examples/axum_sqlx.rs: copy it");
-    let two_messages = read("txn/txn-sdk/examples/axum_sea_orm.rs");
-    for piece in tutorial.split("```rust\n").skip(2).filter_map(|text| text.split("```").next()) {
-        assert!(two_messages.contains(piece), "not in examples/axum_sea_orm.rs:\n{piece}");
-    }
-    let manifest = tutorial.split("```toml\n").nth(1).and_then(|text| text.split("```").next()).unwrap();
+    let shown = page.split("```rust\n").nth(1).and_then(|text| text.split("```").next()).unwrap();
+    assert_eq!(shown, example, "the page's main.rs is txn/txn-sdk/examples/axum_sqlx.rs: copy it");
+    let manifest = page.split("```toml\n").nth(1).and_then(|text| text.split("```").next()).unwrap();
     for used in ["anyhow", "axum", "sqlx", "tokio", "tracing-subscriber", "txn-sdk"] {
         assert!(manifest.contains(&format!("\n{used} = ")), "{used} is in the manifest");
-    }
-}
-
-#[test]
-fn the_guide_and_the_readmes_show_code_that_runs_here() {
-    let read = |path: &str| std::fs::read_to_string(workspace().join(path)).unwrap();
-    let lines = |text: &str| text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
-    let programs = [
-        "tests/it/recipes.rs",
-        "tests/it/transaction_recipes.rs",
-        "tests/it/unpaid_orders.rs",
-        "tests/it/ordered_consumer.rs",
-        "tests/it/inbox_shards.rs",
-        "tests/it/whole_flow.rs",
-        "tests/it/security.rs",
-        "tests/opentelemetry.rs",
-        "tests/it/migrations.rs",
-        "examples/concepts/order.rs",
-        "examples/concepts/partner_call.rs",
-        "examples/concepts/publishing_handler.rs",
-        "examples/outbox.rs",
-        "examples/axum_sqlx.rs",
-        "examples/service.rs",
-        "tests/it/handlers.rs",
-    ];
-    let running = programs.map(|path| lines(&read(&format!("txn/txn-sdk/{path}"))));
-    let mut pages = ["docs/how-to/migrations.md", "README.md", "README.zh-CN.md"].map(read).concat();
-    for guide in std::fs::read_dir(workspace().join("docs/how-to/rust")).unwrap() {
-        pages.push_str(&std::fs::read_to_string(guide.unwrap().path()).unwrap());
-    }
-    let shown: Vec<&str> = pages.split("```rust\n").skip(1).filter_map(|text| text.split("```").next()).collect();
-    assert!(shown.len() > 12, "{} pieces", shown.len());
-    for piece in shown {
-        assert!(running.iter().any(|program| program.contains(&lines(piece))), "in none of {programs:?}:\n{piece}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a handler gets, and what becomes of its errors. docs/how-to/rust/change-events.md shows pieces of this file.
+//! What a handler gets, and what becomes of its errors.
 
 use anyhow::{Error, anyhow};
 use sea_orm::{DbErr, RuntimeErr, TransactionError};

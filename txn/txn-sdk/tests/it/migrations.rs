@@ -205,7 +205,6 @@ async fn the_switch_decides_whether_the_tables_are_used<D: TestDatabase>(engine:
     use_every_table::<D>(&user).await;
 }
 
-/// docs/how-to/migrations.md shows the lines that migrate.
 #[tokio::test]
 async fn a_migration_in_rust_creates_the_tables() -> anyhow::Result<()> {
     let shop = ScratchDatabase::with_orders(DatabaseEngine::Sqlite).await;

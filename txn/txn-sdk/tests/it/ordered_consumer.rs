@@ -1,5 +1,4 @@
-//! A consumer that handles the messages of a key in the order of their commits, and what its failures do. The recipe in
-//! docs/how-to/rust/order.md shows pieces of this file.
+//! A consumer that handles the messages of a key in the order of their commits, and what its failures do.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The recipes of docs/how-to/rust/. The pages show pieces of this file, and a test in `examples.rs` compares them.
+//! Common uses of the SDK, written as a service would write them.
 
 use std::time::Duration;
 

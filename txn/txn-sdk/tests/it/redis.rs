@@ -1,5 +1,5 @@
 //! A reservation in Redis as the truth about a transaction: reserve and check are one script each, as
-//! docs/how-to/rust/redis.md shows them, on a real redis-server.
+//! docs/develop/rust.md shows them, on a real redis-server.
 
 use std::time::Duration;
 
@@ -50,10 +50,10 @@ async fn seller(broker: &FakeBroker, redis: &ConnectionManager) -> TxnProducer<C
 }
 
 #[test]
-fn the_page_shows_these_scripts() {
-    let page = std::fs::read_to_string(workspace().join("docs/how-to/rust/redis.md")).unwrap();
+fn the_page_shows_the_whole_scripts() {
+    let page = std::fs::read_to_string(workspace().join("docs/develop/rust.md")).unwrap();
     for script in [RESERVE, CHECK] {
-        assert!(page.contains(script.trim()), "docs/how-to/rust/redis.md has no longer:\n{script}");
+        assert!(page.contains(script.trim()), "docs/develop/rust.md has no longer:\n{script}");
     }
 }
 

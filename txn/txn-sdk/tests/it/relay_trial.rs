@@ -116,7 +116,7 @@ async fn rows_wait_until_a_sequence_that_was_behind_is_repaired() {
     let relay = fixture.relay::<PgPool>().await;
     expect_database_error(&relay, "the sequence of checkback_outbox is behind").await;
 
-    let page = std::fs::read_to_string(workspace().join("docs/how-to/move-database.md")).unwrap();
+    let page = std::fs::read_to_string(workspace().join("docs/operate/relay.md")).unwrap();
     let repair = page.rsplit("```sql").next().unwrap().split("```").next().unwrap();
     fixture.database.run(repair.to_owned().leak()).await;
     fixture.expect_published(&["paid", "refunded"]).await;

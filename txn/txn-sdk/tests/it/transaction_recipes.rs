@@ -1,5 +1,4 @@
-//! The recipes of docs/how-to/rust/ for the three ways to publish: `begin`, `begin_with`, and a transaction that the service
-//! began. The page shows pieces of this file, and a test in `examples.rs` compares them.
+//! The three ways to publish: `begin`, `begin_with`, and a transaction that the service began.
 
 use anyhow::Result;
 use mq_embedded::TestBroker;

@@ -1,5 +1,4 @@
-//! A timer closes an order unless it is paid. docs/how-to/rust/unpaid-order.md shows pieces of this file, and a test in
-//! `examples.rs` compares them.
+//! A timer closes an order unless it is paid. docs/develop/timers.md shows its handler.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The recipes of docs/how-to/rust/ that test a whole flow and count it. They use nothing that a user's test lacks.
+//! Recipes that test a whole flow and count it. They use nothing that a user's test lacks.
 
 use std::time::Duration;
 

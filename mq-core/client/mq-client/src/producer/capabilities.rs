@@ -33,8 +33,7 @@ impl Message {
     /// You cannot cancel the message, so its handler should check whether the work is still needed. It cannot have a
     /// [commit order](Self::in_commit_order). Outside a transaction, use [`delay`](Self::delay) instead.
     ///
-    /// You cannot cancel the message after the commit, so let its handler check whether it is still needed.
-    /// `docs/how-to/rust/unpaid-order.md` shows how.
+    /// `docs/develop/timers.md` shows such a handler.
     ///
     /// ```
     /// use std::time::Duration;

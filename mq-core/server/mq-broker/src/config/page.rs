@@ -6,30 +6,45 @@ use std::fmt::Write;
 
 use mq_test_support::assert_golden_text;
 
+use super::kinds::HOST;
 use super::setting::{Setting, SettingChangePolicy, SettingScope};
 use super::{BrokerConfig, table};
 
 const PAGE: &str = include_str!("../../../../../docs/reference/settings.md");
 
+/// The values that the page does not name, because the key, its default or its help shows them.
+const OBVIOUS_VALUES: &[&str] =
+    &["true or false", "a port", "a file", "a directory", "a name", "a text", "a DNS name", HOST.0];
+
+/// Returns the setting as a line of `broker.conf` with its default, and its unit or its values in parentheses.
+fn key_and_values(setting: &Setting) -> String {
+    let Setting { key, default, .. } = setting;
+    let line = if default.is_empty() { format!("`{key}`") } else { format!("`{key}={default}`") };
+    let expected = setting.expected();
+    let values = expected.trim_end_matches(',');
+    if values == setting.default || OBVIOUS_VALUES.contains(&values) {
+        return line;
+    }
+    format!("{line} ({})", values.trim_start_matches("a number of ").replace('|', "\\|"))
+}
+
 fn rows(settings: &[Setting]) -> String {
-    let mut rows = String::from("| key | value | default | changed | scope | |\n|---|---|---|---|---|---|\n");
+    let mut rows = String::from("| setting | change | meaning |\n|---|---|---|\n");
     for setting in settings {
-        let Setting { key, default, help, .. } = setting;
-        let value = setting.expected().trim_end_matches(',').replace('|', "\\|");
-        let default = if default.is_empty() { "-".into() } else { format!("`{default}`") };
-        let changed = match setting.change {
-            SettingChangePolicy::AtOnce => "at once",
+        let change = match setting.change {
+            SettingChangePolicy::AtOnce => "live",
             SettingChangePolicy::NextStart => "restart",
             SettingChangePolicy::Never => "file",
         };
         let scope = match setting.scope {
-            SettingScope::Local => "local",
-            SettingScope::Replicated => "shared: replicated",
-            SettingScope::Retention => "shared: retention",
-            SettingScope::Archive => "shared: archive",
-            SettingScope::Identical => "shared: identical",
+            SettingScope::Local => "",
+            SettingScope::Replicated => ", replicated",
+            SettingScope::Retention => ", retention",
+            SettingScope::Archive => ", archive",
+            SettingScope::Identical => ", identical",
         };
-        writeln!(rows, "| `{key}` | {value} | {default} | {changed} | {scope} | {help} |").expect("a string takes it");
+        writeln!(rows, "| {} | {change}{scope} | {} |", key_and_values(setting), setting.help)
+            .expect("a string takes it");
     }
     rows
 }

@@ -91,14 +91,28 @@ async fn metrics_of_deleted_resources_disappear() {
     broker.stop().await.unwrap();
 }
 
-/// Returns the type of every metric on the page, and whether the broker has it.
+/// Returns the type of every metric in the page's section on the broker, and whether the broker has it.
 fn page() -> BTreeMap<&'static str, (&'static str, bool)> {
-    let rows = include_str!("../../../../../docs/reference/metrics.md").lines().filter_map(|line| {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let [_, name, kind, ours @ ("served" | "not"), _, _] = cells[..] else { return None };
-        Some((name, (kind, ours == "served")))
-    });
-    rows.collect()
+    let page = include_str!("../../../../../docs/reference/metrics.md");
+    let (of_brokers, _) = page.split_once("\n## The relay\n").expect("the section");
+    let (served, not_served) = of_brokers.split_once("\n### Not served\n").expect("the section");
+    let served = metrics_in(served).map(|(name, kind)| (name, (kind, true)));
+    let not_served = metrics_in(not_served).map(|(name, kind)| (name, (kind, false)));
+    served.chain(not_served).collect()
+}
+
+/// Returns the names in the first column of the tables, each with the type that its suffix shows.
+fn metrics_in(text: &str) -> impl Iterator<Item = (&str, &'static str)> {
+    let cells = text.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once("` | ")?.0));
+    cells.flat_map(|cell| cell.split("`, `")).map(|name| {
+        if let Some(name) = name.strip_suffix("_total") {
+            (name, "counter")
+        } else if let Some(name) = name.strip_suffix("_bucket") {
+            (name, "histogram")
+        } else {
+            (name, "gauge")
+        }
+    })
 }
 
 /// Causes some traffic for every metric.

@@ -329,7 +329,7 @@ async fn messages_of_unconfigured_topics_are_deleted_on_request() {
     broker.stop().await.unwrap();
     let table = env.directory.path().join("config/topics.json");
     let text = std::fs::read_to_string(&table).unwrap();
-    // The manual says to remove the line of the checksum.
+    // docs/internals/format.md says to remove the line of the checksum.
     let (content, _) = text.split_once(",\n\t\"checkbackSum\"").unwrap();
     std::fs::write(&table, content.replace("\"orphaned\"", "\"renamed\"") + "\n}").unwrap();
     let broker = env.start_with(manual_cleanup).await;

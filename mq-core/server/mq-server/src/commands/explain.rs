@@ -37,6 +37,17 @@ pub(crate) struct ExplainOptions {
 struct MessageKeyArgument {
     /// The business key: one of the messages' KEYS, such as an order number, or a unique key. The newest 32 messages of each topic
     /// and broker are shown.
+    ///
+    /// The search needs messageIndexEnable, and covers what your access list allows. Connected relays search the oldest
+    /// 100,000 rows of each outbox for at most two seconds. A connected Rust consumer, or else a relay of its database,
+    /// reports on the inbox. Without either, a skipped message looks like one that was handled.
+    ///
+    /// The broker does not record when a group consumes a message, so a delivery without a trace has the earliest
+    /// possible time. A broker forgets past checks when it restarts, except those of parked messages. Apache's broker
+    /// reports neither checks nor verdicts.
+    ///
+    /// The exit status is 0 even if a step is missing. It is 1 for an unknown key, and if a broker or the archive
+    /// cannot be searched.
     #[arg(value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     positional: Option<String>,
     /// The business key, if it begins with a dash.

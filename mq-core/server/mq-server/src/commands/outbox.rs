@@ -34,6 +34,9 @@ pub(crate) enum OutboxCommand {
     ///
     /// The exit status is 0 if both sides agree, 3 if they differ, and 1 if the list may be incomplete or wrong. It reads half
     /// messages, so it needs a Super user or a node's certificate.
+    ///
+    /// For a row of the outbox, the time is when the relay published it. Rows that still wait are not compared, and
+    /// need no repair. A lost transaction stays in the list after you publish its message again.
     Compare(CompareArguments),
     /// Gives a database that began as a copy an id of its own, and prints that id. Run it on the copy, before its first write.
     ///
@@ -153,6 +156,9 @@ pub(crate) struct CompareArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<UnixMillis>,
     /// Compare without this removed broker. Messages that it delivered after --since are listed as possibly lost. Can be repeated.
+    ///
+    /// Use this instead of a later --since, which could hide a lost message. Do not publish a delayed message again
+    /// that is listed as moved, because it is delivered when it is due.
     #[arg(long, value_name = "NAME")]
     ignore_removed: Vec<String>,
     #[command(flatten)]

@@ -48,6 +48,10 @@ enum StoreSubcommand {
         skip_damaged: bool,
     },
     /// Fetches the damaged ranges of a replica's log from the other replicas of its group, and then verifies the store.
+    ///
+    /// One run fetches at most 256 MiB and takes at most a minute, so run it again to continue. It cannot repair a
+    /// missing or short file, or bytes without a checksum. A replica also repairs itself at its start, but does not
+    /// read older files then.
     Repair {
         #[command(flatten)]
         store: BrokerConfigOptions,
@@ -59,6 +63,10 @@ enum StoreSubcommand {
     },
     /// Rebuilds a broker from its archive in an empty directory, with its topics, groups, offsets, users, timers and open
     /// transactions. Writes nothing to the bucket.
+    ///
+    /// Offsets, offset ids and receipt handles from after the restore point will refer to other messages. A self-signed
+    /// certificate is not restored, so give clients the new config/tls/certificate.pem. A surviving controller repeats
+    /// later changes to users, topics and groups, but deletes no topic or group.
     Restore {
         #[command(flatten)]
         store: BrokerConfigOptions,

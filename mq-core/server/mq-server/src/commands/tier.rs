@@ -23,6 +23,10 @@ pub(crate) struct TierCommand {
 #[derive(Debug, Subcommand)]
 enum TierSubcommand {
     /// Shows what each master, slave and replica has archived. Fails if one reports an error or a conflict.
+    ///
+    /// A restore would recover the log up to `uploaded end`, and lose the pending bytes. Up to 30 s of those are
+    /// normal. `gaps` counts ranges that were deleted before their upload. `oldest` is the time of the oldest message
+    /// that consumers can read from the archive. It can stay empty for the first hour, although a restore works.
     Status {
         #[command(flatten)]
         common: CommonOptions,
@@ -31,6 +35,10 @@ enum TierSubcommand {
         broker: Option<String>,
     },
     /// Ends a conflict between a master's log and the bucket: the master begins a new branch, and uploads its own log to it.
+    ///
+    /// This needs a Super user. The branch begins at the last object that matches the log. Messages that only the old
+    /// branch has reach no consumer. Until the archive's default retention ends, `mq store restore --branch` recovers
+    /// them.
     Fork {
         #[command(flatten)]
         common: CommonOptions,

@@ -108,6 +108,6 @@ fn name_server_has_the_metrics_of_the_reference() {
         response.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" gauge")).collect();
     let page = include_str!("../../../../../docs/reference/metrics.md");
     let section = page.split_once("\n## Name servers\n").expect("the section").1;
-    let names = section.lines().filter_map(|line| line.strip_prefix("| ")?.split(' ').next());
+    let names = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     assert_eq!(served, names.filter(|name| name.starts_with("checkback_")).collect::<Vec<_>>());
 }

@@ -1,4 +1,4 @@
-//! Measures the inputs of docs/reference/capacity.md on one replica group at full load, with users and TLS.
+//! Measures the capacity in docs/reference/performance.md on one replica group at full load, with users and TLS.
 
 use std::time::Duration;
 

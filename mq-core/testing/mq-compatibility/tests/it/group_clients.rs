@@ -106,9 +106,9 @@ fn clients_lose_nothing_when_master_is_killed() {
     println!("{text}{}", assert_one_outcome_each(&group, &transactions));
 }
 
-/// Follows the steps of docs/how-to/cluster/restart.md. The former master forwards until the Java client has refreshed its
-/// routes, but for 35 s at most. Java's default of 30 s leaves a crowded machine too little of that, so only the full
-/// proof uses it. The timeouts are long for the same reason.
+/// Follows the steps of docs/operate/cluster.md#restart-a-group. The former master forwards until the Java client has
+/// refreshed its routes, but for 35 s at most. Java's default of 30 s leaves a crowded machine too little of that, so
+/// only the full proof uses it. The timeouts are long for the same reason.
 #[test]
 #[ignore = "needs the Java client"]
 fn a_rolling_restart_of_all_processes_fails_no_send() {

@@ -1,4 +1,4 @@
-//! Runs the code blocks of "Start a group" in `docs/how-to/cluster/replica-group.md`, on three hosts in network namespaces. Only the
+//! Runs the code blocks of `docs/operate/cluster.md#start-a-group`, on three hosts in network namespaces. Only the
 //! addresses and the directories differ from the page.
 
 #![allow(clippy::unwrap_used, reason = "only tests use this")]
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::network::{self, NamespaceNetwork};
 
-pub const PAGE: &str = include_str!("../../../../../docs/how-to/cluster/replica-group.md");
+pub const PAGE: &str = include_str!("../../../../../docs/operate/cluster.md");
 pub const MACHINES: usize = 3;
 /// The operator and the client run on the router, in this directory.
 pub const OPERATOR: usize = MACHINES;

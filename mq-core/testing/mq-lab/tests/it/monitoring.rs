@@ -17,7 +17,7 @@ use sqlx::SqlitePool;
 const ALERTS: &str = include_str!("../../../../../docker/monitoring/alerts.yaml");
 const ALERT_TESTS: &str = include_str!("../../../../../docker/monitoring/alerts_test.yaml");
 const DASHBOARD: &str = include_str!("../../../../../docker/monitoring/dashboard.json");
-const GUIDE: &str = include_str!("../../../../../docs/how-to/monitoring.md");
+const GUIDE: &str = include_str!("../../../../../docs/operate/monitoring.md");
 
 /// Includes pending alerts. The disk of the machine that runs the test may really be full or slow.
 const ACTIVE_ALERTS: &str = r#"ALERTS{alertname!~"CheckbackDisk.*"}"#;

@@ -1,9 +1,12 @@
-//! Checks that links in Markdown pages, and the pages that source files name, exist.
+//! Checks that links in Markdown pages, and the pages and sections that source files name, exist.
 
 use std::fs;
 use std::path::Path;
 
 use mq_test_support::{markdown_pages, workspace, workspace_files};
+
+/// The paths of pages begin with one of these, from the root of the workspace.
+const PAGE_PREFIXES: [&str; 4] = ["docs/", "order-service/docs/", "seckill-demo/docs/", "CHANGELOG"];
 
 /// Returns the lines of a page that are outside code blocks.
 fn prose(page: &str) -> Vec<&str> {
@@ -30,7 +33,7 @@ fn defined_link(line: &str) -> Option<&str> {
     (!name.starts_with('^')).then(|| target.trim_matches(['<', '>']))
 }
 
-/// Returns the anchor that GitHub gives to a heading.
+/// Returns the anchor that GitHub and mdBook give to a heading.
 fn anchor(heading: &str) -> String {
     let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
     title.chars().filter(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_')).collect()
@@ -46,11 +49,15 @@ fn resolves(page: &Path, link: &str) -> bool {
     prose(&text).into_iter().any(|line| line.starts_with('#') && anchor(line) == fragment)
 }
 
-/// Returns the paths of pages under `docs/` that a text names.
+fn is_page(path: &str) -> bool {
+    let (file, _) = path.split_once('#').unwrap_or((path, ""));
+    file.ends_with(".md") && PAGE_PREFIXES.iter().any(|&prefix| file.starts_with(prefix))
+}
+
+/// Returns the paths of the pages that a text names, each with its `#anchor` if it has one.
 fn named_pages(text: &str) -> Vec<&str> {
-    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/._-".contains(letter));
-    let paths = words.map(|word| word.trim_matches(['.', '/']));
-    paths.filter(|path| path.starts_with("docs/") && path.ends_with(".md")).collect()
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/._-#".contains(letter));
+    words.map(|word| word.trim_matches(['.', '/', '#'])).filter(|path| is_page(path)).collect()
 }
 
 #[test]
@@ -58,6 +65,13 @@ fn local_links_include_definitions() {
     let page =
         "[a](one.md): [b]\n[b]: two.md#part \"Title\"\n[c]: <three.md>\n[d]: https://example.org\n[^1]: A footnote.";
     assert_eq!(local_links(page), ["one.md", "two.md#part", "three.md"]);
+}
+
+#[test]
+fn named_pages_keep_their_anchors() {
+    let text =
+        "See docs/concepts.md#the-inbox. Also `../seckill-demo/docs/shop.md`, (CHANGELOG.md) and $old/docs/a.md.";
+    assert_eq!(named_pages(text), ["docs/concepts.md#the-inbox", "seckill-demo/docs/shop.md", "CHANGELOG.md"]);
 }
 
 #[test]
@@ -90,18 +104,20 @@ fn table_of_contents_lists_every_page() {
 
 #[test]
 fn every_page_that_a_file_names_exists() {
+    // A named path begins at the root, as a link in its README does. The shop's READMEs link to their own `docs/`.
+    let readme = workspace().join("README.md");
     let mut checked = 0;
     let mut missing = Vec::new();
     for file in workspace_files() {
         // Binary files name no pages.
         let Ok(text) = fs::read_to_string(&file) else { continue };
-        for page in text.lines().filter(|line| line.contains("docs/")).flat_map(named_pages) {
+        for page in text.lines().filter(|line| line.contains(".md")).flat_map(named_pages) {
             checked += 1;
-            if !workspace().join(page).exists() {
+            if !resolves(&readme, page) && !resolves(&file, page) {
                 missing.push(format!("{}: {page}", file.display()));
             }
         }
     }
-    assert!(missing.is_empty(), "missing pages: {missing:#?}");
+    assert!(missing.is_empty(), "missing pages or sections: {missing:#?}");
     assert!(checked > 20, "only {checked} paths were found");
 }

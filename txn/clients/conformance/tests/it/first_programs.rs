@@ -16,7 +16,7 @@ use super::database::ServiceDatabase;
 
 /// The key of the guides' message.
 const ORDER: &str = "order-42";
-/// The orders for which the tutorial's service has issued a packet.
+/// The orders for which the first Rust program has issued a packet.
 const PACKETS: &str = "SELECT CAST(order_id AS CHAR(1)) FROM packets";
 
 /// A user's directory, and the `mq up` that runs beside it.
@@ -50,7 +50,7 @@ impl Shop {
         command
     }
 
-    /// Starts the tutorial's service, and pays order 7.
+    /// Starts the first Rust program, and pays order 7.
     async fn pay_in_tutorial(&self, program: &str) -> ServiceProcess {
         let [port] = free_ports().unwrap();
         let address = format!("127.0.0.1:{port}");

@@ -34,8 +34,9 @@ NOT_COMMITTED = "the transaction did not commit: it was marked for a rollback, o
 _ENDED_EARLY = "the transaction has ended early (a handler must not commit, roll back or swallow an SQL error)"
 _NO_CONTEXT_MANAGER = "`begin` must return a context manager: for `with` in Inbox, for `async with` in AsyncInbox"
 _NOT_DURABLE = (
-    "a power cut or a failover could lose commits: see docs/guarantees.md. To accept PostgreSQL's fsync=off, "
-    "as on Neon or in tests, run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2"
+    "a power cut or a failover could lose commits: see docs/reference/limits.md#what-a-database-must-provide. "
+    "To accept PostgreSQL's fsync=off, as on Neon or in tests, "
+    "run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2"
 )
 _NO_STANDBY = (
     "no synchronous standby has confirmed the commit: start the standby, "

@@ -3,7 +3,10 @@
 import type { Sql, TransactionSql } from "postgres";
 import type { Database, Value } from "../database.js";
 
-/** A transaction is the argument of the callback of `sql.begin`. */
+/**
+ * A transaction is the argument of the callback of `sql.begin`. Use version 4 of postgres.js. Version 3 runs a query
+ * after its transaction has ended, so an abandoned handler could still write.
+ */
 export function fromPostgres<Types extends Record<string, unknown>>(sql: Sql<Types>): Database<TransactionSql<Types>> {
   const run = (tx: TransactionSql<Types>, text: string, values: Value[]) =>
     tx.unsafe(text, values as never[], { prepare: sql.options.prepare });

@@ -37,6 +37,12 @@ pub(super) enum BrokerSubcommand {
         filter: Option<String>,
     },
     /// Shows the next messages that timers and delay levels deliver, and the number of waiting messages by due time.
+    ///
+    /// The broker rolls a timer that is two days or more ahead: it appends the message to the log again before it is
+    /// due. The counts use the next roll, also in the console and the metrics. For example, a timer that is due in 50
+    /// hours first counts as within 24 hours.
+    ///
+    /// Timers fire in slots of one second. This command shows the end of a timer's slot, and `mq explain` its start.
     Timers {
         /// A broker's name or address [default: all masters].
         #[arg(long)]
@@ -51,6 +57,9 @@ pub(super) enum BrokerSubcommand {
         settings: Vec<(String, String)>,
     },
     /// Deletes expired and unused files now, without waiting for the scheduled cleanup.
+    ///
+    /// This goes by the wall clock. The scheduled cleanup instead ignores a forward jump of the clock for one retention
+    /// period, and takes a downtime of more than a quarter of that period for a jump.
     Clean {
         target: CleanTarget,
         /// A broker's name or address [default: all masters].
@@ -58,6 +67,9 @@ pub(super) enum BrokerSubcommand {
         broker: Option<String>,
     },
     /// Gives a new broker the cluster's topics and groups, and the rate of each group.
+    ///
+    /// It skips and lists those on which the other brokers disagree. A group that already consumes a topic reads the
+    /// new queues from their start, unless its --from says otherwise.
     Add {
         /// The broker's name.
         broker: String,
@@ -66,6 +78,15 @@ pub(super) enum BrokerSubcommand {
         replicas: Option<usize>,
     },
     /// Stops new messages to a broker, moves its keys and timers to another one, and waits until it can be removed.
+    ///
+    /// You can drain one broker at a time. When you add an --ignore option, repeat the earlier ones.
+    ///
+    /// The drain waits for groups that have an offset in the topic on any broker, and for groups that were created with
+    /// --from but never ran. It also waits for clients to refresh their routes: raise drainRouteRefreshMs if yours do
+    /// that less often than every 30 s.
+    ///
+    /// After a queue of `topic order` has moved, Apache's remoting clients fail to send to it for up to 30 s. Their
+    /// one-way sends still reach the old broker, and can arrive out of order.
     Drain(drain::DrainArguments),
     /// Removes a drained broker for good. Fails while anything would be lost.
     Remove {
@@ -79,6 +100,8 @@ pub(super) enum BrokerSubcommand {
         to: Option<String>,
     },
     /// Makes a broker reject sends until allow-writes.
+    ///
+    /// That includes consumers' retries of failed messages. Reads, verdicts and acknowledgements still work.
     StopWrites {
         /// The broker's name.
         broker: String,

@@ -152,7 +152,7 @@ impl ReplicaGroupStatus {
             None if has_controller => vec![format!(
                 "the controller does not know {name}, so no replica can take over. If the replicas are empty, run \
                  `mq admin cluster bootstrap`. Otherwise run `mq cluster init` on the replica with the highest log epoch and \
-                 end (docs/how-to/cluster/lost-disks.md)"
+                 end (docs/operate/repairs.md#most-name-servers-have-lost-their-disks)"
             )],
             None => Vec::new(),
         };

@@ -65,6 +65,8 @@ pub(super) enum GroupSubcommand {
         attributes: Vec<(String, String)>,
     },
     /// Deletes a group with its committed offsets and its retries, and dismisses its dead letters.
+    ///
+    /// Its %DLQ% topic stays until you delete that topic.
     Delete {
         group: String,
         #[command(flatten)]
@@ -72,6 +74,9 @@ pub(super) enum GroupSubcommand {
     },
     /// Deletes a group's offsets in a topic that it no longer reads, so that it has no lag there. It dismisses the group's
     /// dead letters from that topic.
+    ///
+    /// Its pending retries and unacknowledged messages of that topic are dropped, except the retries of pull consumers.
+    /// If the group subscribes again, it starts like a new group.
     Unsubscribe {
         group: String,
         topic: String,
@@ -80,6 +85,14 @@ pub(super) enum GroupSubcommand {
     },
     /// Limits the messages a second that the whole group gets. Without a rate, shows the limit and the time until the backlog
     /// is drained.
+    ///
+    /// The rate covers all topics and retries. Consumers still handle what they have fetched. The rate survives
+    /// restarts and failovers, and only masters deliver to a limited group.
+    ///
+    /// Several brokers divide the rate into shares, which follow the backlog within 5 s. A broker gets a share from a
+    /// majority of the name servers and brokers, so give all brokers the same name servers. Of the rate, 2.5% is
+    /// reserved for brokers without a share. If one broker has a backlog and the others have irregular traffic, about a
+    /// quarter can stay unused. Limited groups multiplied by brokers must stay below about 20,000.
     Rate {
         group: String,
         /// A whole number of messages a second, for all consumers and brokers together.
@@ -90,6 +103,10 @@ pub(super) enum GroupSubcommand {
         unlimited: bool,
     },
     /// Stops all deliveries to the group. Its consumers wait, and use up no retries.
+    ///
+    /// Consumers still handle what they have fetched. The pause survives restarts and failovers. The broker keeps the
+    /// backlog beyond the retention, so a long pause needs disk space. A broker that missed this command keeps
+    /// delivering until you repeat it, and `mq doctor` reports it.
     Pause {
         group: String,
         /// When the pause ends: 30m (from now), or a time such as "2026-11-21 12:00:00" [default: when it is resumed].
@@ -105,18 +122,26 @@ pub(super) enum GroupSubcommand {
         topic: Option<String>,
     },
     /// Lists groups with a lag or with messages in flight, by topic; the largest lag comes first.
+    ///
+    /// The lag counts the messages that a group has not finished, including retries. A message is in flight from its
+    /// delivery until it is acknowledged.
     Lag {
         /// Also list groups without a lag, and the brokers' own.
         #[arg(long)]
         all: bool,
     },
     /// Lists the groups with open dead letters, or those of one group by error.
+    ///
+    /// Errors that differ only in words with digits share a row, in which # stands for those words. Apache's clients
+    /// report no error, so read their logs.
     Dead {
         group: Option<String>,
         #[command(flatten)]
         flags: DeadLetterFlags,
     },
     /// Lists the group's connected consumers and their subscriptions.
+    ///
+    /// A gRPC client that has crashed stays listed for 45 s.
     Clients { group: String },
     /// Shows what the connected consumers report about themselves: queues, rates, times, failures.
     Status {
@@ -126,10 +151,14 @@ pub(super) enum GroupSubcommand {
         client: Option<String>,
     },
     /// Lists the order keys that wait because the group fails on their next message.
+    ///
+    /// For an `ordered` consumer in Go, Python, Spring or TypeScript, the key appears only in the consumer's log.
     Stuck { group: String },
     /// Shows the group's settings on each broker, and the messages that it holds beyond the retention.
     Show { group: String },
     /// Creates or changes the groups of a file on every broker. The file is a JSON list, as for `mqadmin updateSubGroupList`.
+    ///
+    /// An omitted field gets the default of `mqadmin`. Omitted attributes stay.
     Import {
         file: PathBuf,
         #[command(flatten)]

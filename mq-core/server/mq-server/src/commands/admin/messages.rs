@@ -40,8 +40,19 @@ pub(super) enum MessageSubcommand {
     /// Resends open dead letters to their group, and to no other group. It shows them by error first, and asks.
     ///
     /// It does not ask with --id. With --key it asks only at a terminal, and only for several dead letters.
+    ///
+    /// Dead letters that arrive after the preview are left out, so a message that fails again is not resent in a loop.
+    /// Each is sent once, also if two operators act at the same time. A group that broadcasts or consumes lite topics
+    /// cannot get any, because it reads no retry topic.
+    ///
+    /// Apache's broker takes no --body-file, and closes a dead letter only together with all earlier ones of its queue.
+    /// Until then, a second command sends it again.
     Resend(ResendOptions),
     /// Gives up open dead letters. It shows them by error first, and asks.
+    ///
+    /// Until a dismissed one expires, `message resend` still sends it with --id and --dismissed. To dismiss one that is
+    /// damaged on disk, repair the others, and then give no condition. Consuming the group's %DLQ% topic closes no dead
+    /// letter.
     Dismiss(SelectionOptions),
     /// Delivers a stored message again, to one group alone. An inbox that has the message skips it.
     Redeliver {
@@ -51,6 +62,9 @@ pub(super) enum MessageSubcommand {
         id: String,
     },
     /// Repeats messages that a group's inbox has already recorded. Without --apply it only shows them.
+    ///
+    /// This needs a connected consumer of the Rust SDK, because the other libraries cannot bypass their inbox. The
+    /// command waits 10 s for each handler. A slower one may still commit, so check its database before you try again.
     Repeat(RepeatMessagesOptions),
     /// Shows who sent a message, who handled it and how its transaction ended, as far as clients write traces.
     Trace {

@@ -17,17 +17,27 @@ const DRY_RUN_REMARK: &str = "nothing was changed; run it with --apply to change
 #[derive(Debug, Subcommand)]
 pub(super) enum OffsetSubcommand {
     /// Moves a group's offsets back or forward. Without --apply it only shows the change.
+    ///
+    /// Offsets do not cover pending retries, messages that wait for their order key, or the unacknowledged messages of
+    /// unordered pop and gRPC consumers. These stay after a reset to a time, so they may arrive twice. No dead letter
+    /// changes its state.
     Reset {
         group: String,
         topic: String,
         /// start, end, 30m (ago), a local time such as "2026-11-21 12:00:00" or 20261121120000, 2026-11-21T12:00:00+08:00, or
         /// seconds or milliseconds since 1970.
+        ///
+        /// A local time is in this machine's time zone, or in TZ. If daylight saving time skips or repeats it, add the
+        /// offset from UTC. A time before the year 2000 or more than a year ahead is rejected.
         #[arg(long)]
         to: TimeSpec,
         #[arg(long)]
         apply: bool,
     },
     /// Skips all messages that a group has not consumed yet, like `reset --to end`.
+    ///
+    /// This also drops the messages that are in flight, or wait for a retry or for their order key. Pull consumers keep
+    /// their retries, unless you also skip the topic %RETRY%GROUP once they are due.
     Skip {
         group: String,
         topic: String,
@@ -35,6 +45,13 @@ pub(super) enum OffsetSubcommand {
         apply: bool,
     },
     /// Skips the one message at which a group is stuck, and makes it a dead letter. Without --apply it only shows the change.
+    ///
+    /// In a group with order by key, you can skip any message that is in flight or waits for a retry. Otherwise you can
+    /// skip only the oldest unconsumed message of a queue. An unordered consumer then receives the later messages
+    /// again, even those that it has handled.
+    ///
+    /// The broker needs useServerSideResetOffset=true, which Apache's brokers before 5.x lack. Apache's broker only
+    /// moves the group, and makes no dead letter.
     SkipOne {
         group: String,
         topic: String,
@@ -50,6 +67,8 @@ pub(super) enum OffsetSubcommand {
         apply: bool,
     },
     /// Copies a group's offsets to another group. Without --apply it only shows the change.
+    ///
+    /// Pending retries and unacknowledged messages stay with the original group.
     Clone {
         from: String,
         to: String,

@@ -106,7 +106,7 @@ async fn master_and_slaves(admin: &Admin, broker: &BrokerData, remarks: &mut Vec
     if master.is_none() {
         remarks.push(format!(
             "{name} has no master and accepts no messages: start it, or make a slave the master \
-             (docs/how-to/cluster/promote.md)"
+             (docs/operate/repairs.md#promote-a-slave)"
         ));
     }
     let mut rows = Vec::new();

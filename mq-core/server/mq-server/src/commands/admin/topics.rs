@@ -35,6 +35,9 @@ pub(super) enum TopicSubcommand {
         #[arg(long)]
         queues: Option<u32>,
         /// Allow fewer queues than before; nobody reads what is left in the removed ones.
+        ///
+        /// Pending timers and half messages arrive in a remaining queue, but a half message with an order key waits
+        /// until you restore its queue.
         #[arg(long)]
         shrink: bool,
         /// What clients may do: r, w or rw [default: rw for a new topic].
@@ -43,6 +46,10 @@ pub(super) enum TopicSubcommand {
         /// How long its messages are kept: whole hours or days such as 12h or 90d, or `default` for the broker's
         /// retention. Without a tier it can be at most fileReservedTime. With a retention of its own, a topic also loses
         /// the messages that a group has not finished.
+        ///
+        /// A shorter retention only hides messages, within a minute, and archived ones within an hour. It frees no
+        /// space. The messages come back if you raise it, and briefly after a restart. Retries and dead letters are in
+        /// topics with a retention of their own. Lite topics and system topics ignore this option.
         #[arg(long, value_name = "DURATION", value_parser = parse_retention_hours)]
         retention: Option<u64>,
         /// Attributes to set or remove, such as `+message.type=TRANSACTION,-key`.
@@ -50,6 +57,9 @@ pub(super) enum TopicSubcommand {
         attributes: Option<String>,
     },
     /// Deletes a topic with all its messages.
+    ///
+    /// This also drops its timers, delayed messages and retries, and dismisses its dead letters in all groups. A
+    /// transaction that commits afterwards still publishes its message.
     Delete {
         topic: String,
         #[command(flatten)]
@@ -67,6 +77,8 @@ pub(super) enum TopicSubcommand {
         perm: u32,
     },
     /// Creates or changes the topics of a file on every broker. The file is a JSON list, as for `mqadmin updateTopicList`.
+    ///
+    /// An omitted field gets the default of `mqadmin`, such as 16 queues. Omitted attributes stay.
     Import {
         file: PathBuf,
         #[command(flatten)]

@@ -25,6 +25,13 @@ use resume::ResumeOptions;
 #[derive(Debug, Subcommand)]
 pub(super) enum TxnSubcommand {
     /// Lists half messages without a verdict: their age, producer, number of checks, and the next check.
+    ///
+    /// Checks do not count while no producer is connected. The count restarts when the producer reports an open
+    /// transaction, or an unavailable or wrong database.
+    ///
+    /// The reason `rollback not from the sender` means that only other gRPC clients responded with a rollback, which
+    /// proves nothing about the sender's database. Resume such a message if the sender has committed and runs again,
+    /// and otherwise resolve it. After a restart of the broker, its reason may be `no verdict` instead.
     List(TxnListOptions),
     /// Shows a half message with all checks, responses and actions of operators.
     Show {
@@ -39,6 +46,10 @@ pub(super) enum TxnSubcommand {
         by: OperatorName,
     },
     /// Commits or rolls back a half message by hand. The first verdict is final, so look into the producer's database first.
+    ///
+    /// Confirm with the id in the column `transaction` of `txn list`. The SDK's log and marker use another id, which is
+    /// in the message's property CHECKBACK_TX_ID. If the disk or the replicas do not confirm in time, the command fails
+    /// but may still take effect. `mq outbox compare` finds a wrong verdict.
     Resolve {
         #[command(flatten)]
         selector: HalfMessageSelector,
@@ -49,6 +60,8 @@ pub(super) enum TxnSubcommand {
         by: OperatorName,
     },
     /// Resumes checks of a parked half message and of the other messages of its transaction, or of all parked ones.
+    ///
+    /// You can safely repeat the command after an interruption.
     Resume(ResumeOptions),
     /// Shows the newest entries of the audit log: who checked, resolved, resumed or repeated what, and the outcome.
     Audit {

@@ -1,4 +1,5 @@
-//! The file of `mq apply` and `mq export`. `docs/how-to/admin/apply.md` is its reference.
+//! The file of `mq apply` and `mq export`.
+//! `docs/operate/administration.md#keep-topics-groups-and-users-in-a-file` is its reference.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -39,6 +39,13 @@ const DEFINITIONS_PER_REQUEST: usize = 500;
 #[derive(Debug, Args)]
 pub(crate) struct ApplyOptions {
     /// A JSON file with `topics`, `groups` and `users`, such as `mq export` prints.
+    ///
+    /// docs/operate/administration.md lists the fields. Settings without a field stay, such as a pause, and `mq export`
+    /// names them on stderr.
+    ///
+    /// The whole file is checked before the first change. If a broker still rejects a change, the earlier ones stay, so
+    /// correct the cause and run the command again. While a broker is down, a file with topics or groups changes
+    /// nothing.
     file: PathBuf,
     /// Print the differences, and change nothing. The exit status is 0 without differences, 3 with some, and 1 if the file
     /// would be rejected.

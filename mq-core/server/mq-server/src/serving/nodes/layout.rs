@@ -52,7 +52,8 @@ impl NodeLayout {
         let root = config.store_root.clone();
         ensure!(
             !root.join("commitlog").exists(),
-            "{} holds a single broker: choose another --store, or convert it as docs/how-to/cluster/convert.md says",
+            "{} holds a single broker: choose another --store, or convert it as \
+             docs/operate/cluster.md#convert-a-single-broker says",
             root.display()
         );
         let ip = config.bind_address.resolve().with_context(|| format!("cannot listen on {}", config.bind_address))?;

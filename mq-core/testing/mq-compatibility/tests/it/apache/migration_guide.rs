@@ -1,4 +1,4 @@
-//! Runs the code blocks of `docs/how-to/migrate.md` on Apache's broker and name server, while producers of the official Java
+//! Runs the code blocks of `docs/operate/apache.md` on Apache's broker and name server, while producers of the official Java
 //! client keep sending. Only the addresses and the directory differ from the page.
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use tokio::runtime::Runtime;
 
 use super::{CONFIGURATION, read_topic};
 
-const PAGE: &str = include_str!("../../../../../../docs/how-to/migrate.md");
+const PAGE: &str = include_str!("../../../../../../docs/operate/apache.md");
 /// Brokers find a new name server soon, and Apache's does not spin until it first saves its counts of transactions.
 const MORE_SETTINGS: &str =
     "bindAddress=127.0.0.1\nregisterNameServerPeriod=10000\ntransactionMetricFlushInterval=200\n";

@@ -1,4 +1,4 @@
-//! The official clients dial a group that is set up by `docs/how-to/cluster/replica-group.md`, over TLS. They connect to the master's
+//! The official clients dial a group that is set up by `docs/operate/cluster.md`, over TLS. They connect to the master's
 //! machine, whose servers are then killed and stay down.
 
 use std::fs;

@@ -1,5 +1,5 @@
-//! Runs the programs of `docs/how-to/grpc.md` as a new user would: against a new `mq up` with its default settings.
-//! A test of `mq-testkit` compares the page with these files.
+//! Runs the programs to which `docs/develop/other-clients.md#rocketmqs-clients` links as a new user would: against a
+//! new `mq up` with its default settings.
 
 use std::path::Path;
 use std::process::Command;

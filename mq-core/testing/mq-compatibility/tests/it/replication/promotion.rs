@@ -1,4 +1,5 @@
-//! Both brokers are killed, and our slave is started as the master, as `docs/how-to/cluster/promote.md` describes.
+//! Both brokers are killed, and our slave is started as the master, as
+//! `docs/operate/repairs.md#promote-a-slave` describes.
 
 use std::future::ready;
 use std::sync::Arc;

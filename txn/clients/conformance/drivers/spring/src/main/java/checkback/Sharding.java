@@ -52,7 +52,10 @@ class Sharding {
             props: {%2$s}
             """;
 
-    /** JDBC has the set-up of the how-to page. JPA has Boot's default, a pool that reuses the logical connections. */
+    /**
+     * JDBC has the set-up of docs/develop/shards.md#shardingsphere-jdbc. JPA has Boot's default, a pool that reuses the
+     * logical connections.
+     */
     @Bean
     DataSource dataSource(Environment environment) throws IOException {
         var urls = environment.getRequiredProperty("DRIVER_SHARDS").split(" ");

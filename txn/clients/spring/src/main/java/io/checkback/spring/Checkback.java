@@ -11,7 +11,7 @@ import org.springframework.util.Assert;
  * Publishes a message if and only if the current transaction commits.
  *
  * <p>A publish is an INSERT into {@code checkback_outbox} on the transaction's connection. It never talks to a broker:
- * {@code mq relay} sends the committed rows. This class is thread-safe.
+ * {@code mq relay} sends the committed rows. The INSERT passes Druid's {@code wall} filter. This class is thread-safe.
  */
 public class Checkback {
     private final String group;

@@ -114,7 +114,8 @@ final class InboxDatabase {
             execute(jdbc, InboxStatement.RETAIN, List.of(new InboxRow(0, 0, new byte[0], null)));
             if (query(jdbc, InboxStatement.DURABLE, List.of(), (row, index) -> true).isEmpty()) {
                 throw new DatabaseUnavailableException(
-                        "the database could lose commits in a power cut or a failover: see docs/guarantees.md. "
+                        "the database could lose commits in a power cut or a failover: "
+                                + "see docs/reference/limits.md#what-a-database-must-provide. "
                                 + "To accept PostgreSQL's fsync=off, as on Neon or in tests, "
                                 + "run `UPDATE checkback_schema SET allow_fsync_off = true` after migration 2", null);
             }
