@@ -187,7 +187,7 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
     const CHECK: &[&str] = &["order-0-"];
     const CHECK_RESPONSE: &[&str] =
         &["\"code\":37,", "\"commitOrRollback\":\"8\"", "\"fromTransactionCheck\":\"true\""];
-    const OFFSET: &[&str] = &["\"code\":15,", "ORDER_PAID"];
+    const ACKNOWLEDGEMENT: &[&str] = &["\"code\":7052,"];
     /// The first incarnation leaves a transaction for the checkback.
     const CHECKED: &[&str] = &["txn-between-commit-and-end=return", ""];
     &[
@@ -258,8 +258,8 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
             rule(Client, "INSERT INTO packets", COMMIT, Disconnect),
             &[(EffectCommitted, Error)],
         ),
-        cut(Consumer, ONE, Broker, rule(Client, "", OFFSET, Disconnect), &[(BeforeAck, Error)]),
-        cut(Consumer, ONE, Broker, rule(Client, "", OFFSET, DropResponse), &[(AckLost, Error)]),
+        cut(Consumer, ONE, Broker, rule(Client, "", ACKNOWLEDGEMENT, Disconnect), &[(BeforeAck, Error)]),
+        cut(Consumer, ONE, Broker, rule(Client, "", ACKNOWLEDGEMENT, DropResponse), &[(AckLost, Error)]),
     ]
 };
 
