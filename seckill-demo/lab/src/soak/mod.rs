@@ -95,7 +95,13 @@ pub async fn run(data: &Path, options: SoakOptions, shutdown: &CancellationToken
             ShopSnapshot::read(&databases, Vec::new()).await.is_ok().then_some(databases)
         };
         let databases = until("the tables of all services", open).await?;
-        let (settled_in, results) = quiescence::settle(at, &databases, receipts, admitted, settle_timeout).await?;
+        let settle = || quiescence::settle(at, &databases, &receipts, &admitted, settle_timeout);
+        let (settled_in, mut results) = settle().await?;
+        // The first check comes before the repetition, which would make up for a lost message.
+        if results.iter().all(InvariantResult::holds) {
+            quiescence::repeat_events(at).await?;
+            (_, results) = settle().await?;
+        }
         let payments = all_rows(&databases.gateway).await?;
         let keys = all_rows(&databases.gateway).await?;
         let gateway_faults = gateway_faults::count(&payments, all_rows(&databases.gateway).await?, &keys);

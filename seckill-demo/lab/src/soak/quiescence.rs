@@ -4,11 +4,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use mq_admin::Admin;
-use mq_client::ClientOptions;
+use mq_admin::{Admin, OffsetResetTarget};
+use mq_client::{ClientOptions, UnixMillis};
 use order_service::orders::tables::PaymentState;
 use seckill_demo::stack::programs::{ADMIN_TOKEN, StackAddresses};
 use seckill_demo::stack::storage::ShopDatabases;
+use shop_platform::events::ORDER_EVENTS;
 use shop_platform::http::{ADMIN_HEADER, http_client};
 use shop_simulators::gateway::GatewayFaultPlan;
 
@@ -24,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn settle(
     at: StackAddresses,
     databases: &ShopDatabases,
-    receipts: Vec<AcknowledgedOrder>,
-    admitted: Vec<AdmittedPurchase>,
+    receipts: &[AcknowledgedOrder],
+    admitted: &[AdmittedPurchase],
     limit: Duration,
 ) -> Result<(Duration, Vec<InvariantResult>)> {
     let started = Instant::now();
@@ -40,8 +41,8 @@ pub(super) async fn settle(
         let _ = operate("reconciliation").await;
         // The messages are counted first. Their effects are in the tables that are read then.
         let consumed = consumed(&admin).await;
-        let mut snapshot = ShopSnapshot::read(databases, receipts.clone()).await?;
-        snapshot.admitted.clone_from(&admitted);
+        let mut snapshot = ShopSnapshot::read(databases, receipts.to_vec()).await?;
+        snapshot.admitted = admitted.to_vec();
         snapshot.gates = flash_sales::gates(at, &snapshot.sales).await;
         let mut results = check(&snapshot);
         results.push(consumed);
@@ -55,6 +56,15 @@ pub(super) async fn settle(
         flash_sales::sell_out(at, &snapshot.sales).await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Delivers each event of an order again. Kills alone repeat few messages, because a consumer acknowledges right after its commit.
+pub(super) async fn repeat_events(at: StackAddresses) -> Result<()> {
+    let admin = Admin::new(ClientOptions::new(at.name_server.to_string()))?;
+    for lag in admin.lags(&[]).await?.iter().filter(|lag| lag.topic == ORDER_EVENTS) {
+        admin.reset(&lag.group, ORDER_EVENTS, OffsetResetTarget::Time(UnixMillis(0))).await?;
+    }
+    Ok(())
 }
 
 async fn consumed(admin: &Admin) -> InvariantResult {
