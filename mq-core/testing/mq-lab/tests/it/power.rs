@@ -176,7 +176,9 @@ impl Backend for NoSyncBackend {
         Ok(Arc::new(NoSyncFile(self.0.open(path)?)))
     }
     fn create(&self, path: &str, bytes: u64, space: FileAllocationMode) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(NoSyncFile(self.0.create(path, bytes, space)?)))
+        let file = self.0.create(path, bytes, space)?;
+        // A store that has lost its format does not open, so the checker would never look for messages.
+        Ok(if path.starts_with("checkback/format") { file } else { Arc::new(NoSyncFile(file)) })
     }
     fn list(&self, directory: &str) -> io::Result<Vec<DirEntry>> {
         self.0.list(directory)
