@@ -1,5 +1,6 @@
 // A topic's name, and how its bodies become bytes and values again.
 
+import { isDeepStrictEqual } from "node:util";
 import { requireName } from "./limits.js";
 
 const MAX_TOPIC_LENGTH = 127;
@@ -40,14 +41,34 @@ export function topic(name: string, schema?: Schema<unknown, unknown>): Topic<ne
   if (!schema?.["~standard"]) throw new TypeError(`the schema of ${name} must implement Standard Schema`);
   return {
     name,
-    encode(body: unknown) {
-      const json = JSON.stringify(body) ?? "null";
-      // The handler's schema sees the JSON, in which a Date has become a string.
-      parse(name, schema, json);
-      return Buffer.from(json);
-    },
+    encode: (body: unknown) => Buffer.from(toJson(name, schema, body)),
     decode: (bytes) => parse(name, schema, bytes.toString()),
   };
+}
+
+/** Leaves out the fields that the schema drops, because TypeScript accepts a whole user where a body needs only its id. */
+function toJson(name: string, schema: Schema<unknown, unknown>, body: unknown): string {
+  const json = JSON.stringify(body) ?? "null";
+  // The handler's schema sees the JSON, in which a Date has become a string.
+  const output = parse(name, schema, json);
+  const stripped = JSON.stringify(keepFields(JSON.parse(json), output));
+  if (stripped === json) return json;
+  // A transform may read a field that its output lacks.
+  const result = validate(name, schema, stripped);
+  return !result.issues && isDeepStrictEqual(result.value, output) ? stripped : json;
+}
+
+/** Returns `input` with only the fields that `output` has, at every depth. */
+function keepFields(input: unknown, output: unknown): unknown {
+  if (Array.isArray(input))
+    return Array.isArray(output) ? input.map((item, at) => keepFields(item, output[at])) : input;
+  if (!isRecord(input) || !isRecord(output)) return input;
+  const kept = Object.entries(input).filter(([field]) => Object.hasOwn(output, field));
+  return Object.fromEntries(kept.map(([field, value]) => [field, keepFields(value, output[field])]));
+}
+
+function isRecord(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null;
 }
 
 function toBytes(name: string, body: string | Uint8Array): Buffer {
@@ -55,12 +76,17 @@ function toBytes(name: string, body: string | Uint8Array): Buffer {
   throw new TypeError(`the body of ${name} must be a string or bytes: for JSON, declare the topic with a schema`);
 }
 
-function parse<Output>(name: string, schema: Schema<unknown, Output>, json: string): Output {
+function validate<Output>(name: string, schema: Schema<unknown, Output>, json: string): Validation<Output> {
   const result = schema["~standard"].validate(JSON.parse(json));
   if (result instanceof Promise) {
     result.catch(() => {});
     throw new TypeError(`the schema of ${name} must validate synchronously, and must not throw`);
   }
+  return result;
+}
+
+function parse<Output>(name: string, schema: Schema<unknown, Output>, json: string): Output {
+  const result = validate(name, schema, json);
   if (!result.issues) return result.value;
   throw new TypeError(`the body of ${name} fails its schema: ${result.issues.map(describeIssue).join("; ")}`);
 }

@@ -76,6 +76,23 @@ test("a Valibot schema checks and types a body", () => {
   assert.throws(() => Amount.decode(Buffer.from("{}")), /fails its schema: cents: /);
 });
 
+test("fields that the schema drops are not published", () => {
+  const user = { id: "7", password: "secret" };
+  const body = { buyers: [user], card: "4242" };
+  const withZod = z.object({ buyers: z.array(z.object({ id: z.string().transform(Number) })) });
+  const withValibot = v.object({ buyers: v.array(v.object({ id: v.string() })) });
+  for (const declared of [topic("SOLD", withZod), topic("SOLD", withValibot)])
+    assert.equal(declared.encode(body).toString(), '{"buyers":[{"id":"7"}]}');
+});
+
+test("fields that a schema passes on or renames reach the handler", () => {
+  const Loose = topic("LOOSE", z.looseObject({ id: z.number() }));
+  assert.deepEqual(Loose.decode(Loose.encode({ id: 7, note: "gift" })), { id: 7, note: "gift" });
+  const renaming = z.object({ order_id: z.number().optional() }).transform((body) => ({ order: body.order_id }));
+  const Renamed = topic("RENAMED", renaming);
+  assert.deepEqual(Renamed.decode(Renamed.encode({ order_id: 7 })), { order: 7 });
+});
+
 test("a body that would not survive JSON is rejected", () => {
   assert.throws(() => topic("AT", z.date()).encode(new Date()), /fails its schema/);
 });
