@@ -52,10 +52,17 @@ function toJson(name: string, schema: Schema<unknown, unknown>, body: unknown): 
   // The handler's schema sees the JSON, in which a Date has become a string.
   const output = parse(name, schema, json);
   const stripped = JSON.stringify(keepFields(JSON.parse(json), output));
-  if (stripped === json) return json;
   // A transform may read a field that its output lacks.
-  const result = validate(name, schema, stripped);
-  return !result.issues && isDeepStrictEqual(result.value, output) ? stripped : json;
+  return stripped !== json && yields(() => parse(name, schema, stripped), output) ? stripped : json;
+}
+
+function yields(compute: () => unknown, expected: unknown): boolean {
+  try {
+    // The clone of a class's instance is a plain object, so instances count as different: their private fields may be.
+    return isDeepStrictEqual(structuredClone(compute()), expected);
+  } catch {
+    return false;
+  }
 }
 
 /** Returns `input` with only the fields that `output` has, at every depth. */
@@ -76,17 +83,12 @@ function toBytes(name: string, body: string | Uint8Array): Buffer {
   throw new TypeError(`the body of ${name} must be a string or bytes: for JSON, declare the topic with a schema`);
 }
 
-function validate<Output>(name: string, schema: Schema<unknown, Output>, json: string): Validation<Output> {
+function parse<Output>(name: string, schema: Schema<unknown, Output>, json: string): Output {
   const result = schema["~standard"].validate(JSON.parse(json));
   if (result instanceof Promise) {
     result.catch(() => {});
     throw new TypeError(`the schema of ${name} must validate synchronously, and must not throw`);
   }
-  return result;
-}
-
-function parse<Output>(name: string, schema: Schema<unknown, Output>, json: string): Output {
-  const result = validate(name, schema, json);
   if (!result.issues) return result.value;
   throw new TypeError(`the body of ${name} fails its schema: ${result.issues.map(describeIssue).join("; ")}`);
 }

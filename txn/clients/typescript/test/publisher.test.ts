@@ -93,6 +93,24 @@ test("fields that a schema passes on or renames reach the handler", () => {
   assert.deepEqual(Renamed.decode(Renamed.encode({ order_id: 7 })), { order: 7 });
 });
 
+test("fields that a schema reads first or keeps in private reach the handler", () => {
+  const flatten = (body: { user: { id: number } }) => ({ id: body.user.id });
+  const Flat = topic("FLAT", z.preprocess(flatten, z.object({ id: z.number() })));
+  assert.deepEqual(Flat.decode(Flat.encode({ user: { id: 7 } })), { id: 7 });
+  class Money {
+    readonly #cents: number;
+    constructor(cents: number) {
+      this.#cents = cents;
+    }
+    get cents() {
+      return this.#cents;
+    }
+  }
+  const hiding = z.object({ cents: z.number().default(0) }).transform((body) => ({ price: new Money(body.cents) }));
+  const Price = topic("PRICE", hiding);
+  assert.equal(Price.decode(Price.encode({ cents: 5 })).price.cents, 5);
+});
+
 test("a body that would not survive JSON is rejected", () => {
   assert.throws(() => topic("AT", z.date()).encode(new Date()), /fails its schema/);
 });
