@@ -187,7 +187,7 @@ const NETWORK_FAULTS: &[NetworkFaultCase] = {
     const CHECK: &[&str] = &["order-0-"];
     const CHECK_RESPONSE: &[&str] =
         &["\"code\":37,", "\"commitOrRollback\":\"8\"", "\"fromTransactionCheck\":\"true\""];
-    const ACKNOWLEDGEMENT: &[&str] = &["\"code\":7052,"];
+    const ACKNOWLEDGEMENT: &[&str] = &["\"code\":7052,", "\"done\""];
     /// The first incarnation leaves a transaction for the checkback.
     const CHECKED: &[&str] = &["txn-between-commit-and-end=return", ""];
     &[
